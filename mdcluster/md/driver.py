@@ -30,6 +30,11 @@ from mdcluster.errors import MdclusterError
 
 Identity = tuple[int, int]
 """What a path leads to: (device, inode) of a file, (0, device number) of a block device."""
+UNREADABLE_SLOT = (
+    "array %s: %s: the bitmap slot at sector %d cannot be read, so all of the array is copied;"
+    " see whether that disk has to be replaced"
+)
+"""What either driver logs: see `MdDriver.merge_bits`."""
 
 
 class DriverError(MdclusterError):
@@ -278,7 +283,10 @@ class MdDriver(Protocol):
         """Durable in the own slot, on every writable member, when it returns."""
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """Set in the own slot what is set in these slots on any in-sync member, durable."""
+        """Set in the own slot what is set in these slots on any member with a role, durable.
+
+        A bad sector in one of them may hide any bit: unless its member fails for that, all are set.
+        """
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """Begin at `position`, limited to it.

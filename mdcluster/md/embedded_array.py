@@ -17,11 +17,12 @@ releases nothing, so an error between the last look and `activate` cannot slip t
 import asyncio
 import errno
 import itertools
+import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import ArrayState, DeviceId
-from mdcluster.md.driver import DriverError
+from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
 from mdcluster.md.embedded_bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.md.embedded_members import Attached, MemberSet
 from mdcluster.md.embedded_writes import Ticket, Writes
@@ -31,6 +32,7 @@ from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
 from mdcluster.metadata.bitmap import union
 from mdcluster.metadata.slot import bits_of, has_head
 
+_LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
 
 
@@ -407,7 +409,7 @@ class EmbeddedArray:
         return union(map(bits_of, await self._raw_slots(offset_sectors)))
 
     async def _raw_slots(self, offset_sectors: int) -> list[bytes]:
-        """As it stands on each of them."""
+        """As it stands on each of them; all set where the last good member cannot tell."""
         found = []
         for member in self.members:
             if member.role < 0 or member.failed:
@@ -417,6 +419,9 @@ class EmbeddedArray:
             try:
                 data = await self.members.tried(member, reading, "read of the bitmap")
             except OSError:
+                if not member.failed:
+                    _LOG.warning(UNREADABLE_SLOT, self.name, member.io.path, offset_sectors)
+                    found.append(b"\xff" * len(buffer))
                 continue
             found.append(bytes(data))
         if not found:

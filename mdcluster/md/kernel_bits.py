@@ -7,19 +7,22 @@ that `bitmap_set_bits` has set; what an application has just written is set, but
 `needed` here is what md is known to have marked so.
 """
 
+import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from mdcluster.md.driver import DriverError
+from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata import slot
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
-from mdcluster.metadata.errors import MetadataError
-from mdcluster.metadata.superblock import BLOCK
+from mdcluster.metadata.errors import DeviceError, MetadataError
+from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 
 if TYPE_CHECKING:
     from mdcluster.md.kernel_holds import KernelHolds
+
+log = logging.getLogger(__name__)
 
 TEXT_BYTES_MAX: Final = 4000
 """One write to a sysfs attribute is at most a page."""
@@ -81,7 +84,7 @@ class OwnSlot:
 
     def load(self) -> None:
         """Before md starts: all that it will find set is needed."""
-        self._mark(self._read(self.offset_sectors))
+        self._mark(self._possible_bits(self.offset_sectors))
 
     def tell_needed(self) -> None:
         """All over again, to an md that has found the bits set, and takes none of them for that."""
@@ -99,13 +102,13 @@ class OwnSlot:
         md does not wait for a page that it is just writing for somebody else (__bitmap_unplug of
         drivers/md/md-bitmap.c), and behind this the other slots are emptied.
         """
-        bits = raw.union(self._read(offset) for offset in offsets_sectors)
+        bits = raw.union(self._possible_bits(offset) for offset in offsets_sectors)
         self._tell(raw.extents(bits, self._count))
         self._array.until(lambda: self._has(bits), "md did not write the bits that it was told")
 
     def _has(self, bits: bytes) -> bool:
         """Whether they stand in the own slot."""
-        found = self._read(self.offset_sectors)
+        found = raw.union(filter(None, self._read(self.offset_sectors).values()))
         return raw.count(raw.union((found, bits)), self._count) == raw.count(found, self._count)
 
     def merge_own(self) -> None:
@@ -157,18 +160,31 @@ class OwnSlot:
             self._array.dir.write("bitmap_set_bits", text)
         self._array.write_pin()
 
-    def _read(self, offset_sectors: int) -> bytes:
-        """The union over the members that md writes the bits to: where a host lost the members in
+    def _possible_bits(self, offset_sectors: int) -> bytes:
+        """What may stand in a slot: anything, under a bad sector."""
+        found = self._read(offset_sectors)
+        if bad := [path for path, bits in found.items() if bits is None]:
+            log.warning(UNREADABLE_SLOT, self._array.name, bad[0], offset_sectors)
+            return b"\xff" * self._bytes
+        return raw.union(filter(None, found.values()))
+
+    def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
+        """By path, of all members that md writes the bits to: where a host lost the members in
         sync, its last writes and their bits may have reached one that recovers alone."""
-        found = []
-        for member in self._array.members.values():
-            if member.entry.role >= 0 and not member.failed:
-                try:
-                    with DeviceReader(member.path) as reader:
-                        read = reader.read(offset_sectors * _SECTOR, self._bytes)
-                    found.append(slot.bits_of(read))
-                except MetadataError as error:
-                    raise DriverError(
-                        f"array {self._array.name}: bitmap slot at sector {offset_sectors}: {error}"
-                    ) from error
-        return raw.union(found)
+        members = self._array.members.values()
+        paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
+        try:
+            return {path: self._bits_on(path, offset_sectors) for path in paths}
+        except MetadataError as error:
+            raise DriverError(
+                f"array {self._array.name}: bitmap slot at sector {offset_sectors}: {error}"
+            ) from error
+
+    def _bits_on(self, path: str, offset_sectors: int) -> bytes | None:
+        """None for a bad sector; MetadataError for a disk that gives nothing else, either."""
+        with DeviceReader(path) as reader:
+            try:
+                return slot.bits_of(reader.read(offset_sectors * _SECTOR, self._bytes))
+            except DeviceError:
+                reader.read(SUPER_OFFSET_BYTES, BLOCK)
+                return None

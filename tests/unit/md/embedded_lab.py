@@ -112,6 +112,10 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
         rule = self.faults.fail(self.path(device), Direction.WRITE, purpose=Purpose.DATA)
         self._rules.setdefault(device, []).append(rule)
 
+    def break_slot(self, device: DeviceId) -> None:
+        rule = self.faults.fail(self.path(device), Direction.READ, purpose=Purpose.BITMAP)
+        self._rules.setdefault(device, []).append(rule)
+
     def break_reads(self, device: DeviceId) -> None:
         rule = self.faults.fail(self.path(device), Direction.READ, purpose=Purpose.DATA)
         self._rules.setdefault(device, []).append(rule)

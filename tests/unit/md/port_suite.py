@@ -72,6 +72,13 @@ class Lab(Protocol):
         """Whether a hold over a failed write returns only once that is released."""
 
 
+class SectorLab(Lab, Protocol):
+    """One whose members have sectors, as those of the simulator have not."""
+
+    def break_slot(self, device: DeviceId) -> None:
+        """The second bitmap slot cannot be read."""
+
+
 def device(number: int) -> DeviceId:
     """The device UUID of the member with this number."""
     return DeviceId(f"00000000-0000-0000-0000-{number:012d}")
@@ -528,6 +535,23 @@ class PortSuite:
             wanted[where] = first[where]
         assert images(lab, state) == (first, bytes(wanted))
         await until(lambda: lab.driver.next_dirty(ARRAY, 0) == SIZE_SECTORS)  # cleared in time
+
+    async def test_an_unreadable_slot_of_the_last_good_member_has_all_bits(
+        self, lab: SectorLab
+    ) -> None:
+        """It cannot be failed, and nobody recovers before a dead node's bits are copied."""
+        fresh = member(2, MemberState.RECOVERING, 1)
+        await lab.start(array())
+        await out_of_use(lab, device(1))
+        await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
+        data = os.urandom(SIZE_SECTORS * SECTOR)
+        lab.put(device(0), 0, data)
+        lab.break_slot(device(0))
+        await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
+        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        assert lab.data_of(fresh.device) == data
 
     async def test_own_restart_finds_its_dirty_bits(self, lab: Lab) -> None:
         state = array()

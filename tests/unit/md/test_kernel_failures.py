@@ -406,11 +406,11 @@ def test_merged_bits_are_waited_for(
     slot = found.slot = OwnSlot(found, 64, has_head=False)
     reads = list[int]()
 
-    def read(offset_sectors: int) -> bytes:
+    def read(offset_sectors: int) -> dict[str, bytes]:
         reads.append(offset_sectors)
         if reads.count(64) == 3:
             slots[64] = b"\x07"
-        return slots[offset_sectors].ljust(4096, b"\0")
+        return {"a": slots[offset_sectors].ljust(4096, b"\0")}
 
     monkeypatch.setattr(slot, "_read", read)
     slot.merge([72])

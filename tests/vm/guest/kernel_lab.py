@@ -73,7 +73,7 @@ class Disks:
         return self._folder / f"disk{number}"
 
     def _table(self, number: int, kind: str) -> str:
-        """kind: linear, bad_writes, bad_data, bad_reads (of the data area alone).
+        """kind: linear, bad_writes, bad_data, bad_reads (of the data area alone), bad_slot.
 
         dm-delay, with no delay, takes reads and writes to different devices.
         """
@@ -87,6 +87,10 @@ class Disks:
             lines.append(f"{data} {rest} delay {well} {BAD} 0 0 {well}")
         elif kind == "bad_reads":
             lines.append(f"{data} {rest} delay {BAD} 0 0 {loop} {data} 0")
+        elif kind == "bad_slot":
+            lo, hi = SLOT_SECTORS[1:]
+            lines = [f"0 {lo} linear {loop} 0", f"{lo} {hi - lo} delay {BAD} 0 0 {loop} {lo} 0"]
+            lines.append(f"{hi} {self._sectors - hi} linear {loop} {hi}")
         else:
             lines.append(f"{data} {rest} linear {loop} {data}")
         return "\n".join(lines)
@@ -213,6 +217,9 @@ class KernelLab(PortLab[KernelDriver]):
 
     def break_writes(self, device: DeviceId) -> None:
         self.disks.set(_number(device), "bad_writes")
+
+    def break_slot(self, device: DeviceId) -> None:
+        self.disks.set(_number(device), "bad_slot")
 
     def break_reads(self, device: DeviceId) -> None:
         self.disks.set(_number(device), "bad_reads")

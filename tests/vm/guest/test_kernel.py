@@ -21,6 +21,7 @@ from tests.unit.md.port_suite import (
     PATIENCE_S,
     SECTOR,
     SIZE_SECTORS,
+    SLOT_SECTORS,
     PortSuite,
     array,
     member,
@@ -614,3 +615,14 @@ class TestKernel(PortSuite, WalkSuite):
         await driver.activate(ARRAY)
         ended = await asyncio.gather(*writes, return_exceptions=True)
         assert all(isinstance(one, OSError) for one in ended)
+
+    async def test_a_bad_sector_in_a_dead_nodes_slot_costs_no_member(self, lab: KernelLab) -> None:
+        first, second = member(0).device, member(1).device
+        await lab.start(array())
+        data = os.urandom(SIZE_SECTORS * SECTOR)
+        lab.put(first, 0, data)
+        lab.break_slot(second)
+        await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
+        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        assert (lab.data_of(second), lab.failures()) == (data, [])
