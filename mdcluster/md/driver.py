@@ -14,7 +14,7 @@ for arrays with externally managed metadata; the semantics are those of a stock 
   only says from where on the others hold their writes; see `next_dirty`;
 * a RECOVER copies from the first member in sync to those that are not, and to no other; of new
   members it begins at its position, by the bitmap perhaps at 0; where no role is vacant what it
-  has copied is dirty no more;
+  has copied may be dirty no more;
 * while a member that has a role is not in sync md does nothing but RECOVER (drivers/md/md.c,
   md_check_recovery); a BITMAP goes before that all the same, and makes this member equal as well.
 

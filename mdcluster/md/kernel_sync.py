@@ -13,6 +13,9 @@ md copies by itself; what is decided here is how far. Rules of this file:
   (drivers/md/raid10.c, raid10_sync_request: chunks_skipped): where a role is vacant we copy it;
 * where a role is vacant md gives it to any spare that is attached, and recovers that one instead
   (md.c, remove_and_add_spares; since Linux 6.11 behind a resync): then we copy, too;
+* md cannot recover a raid10 by the bitmap in stretches: it steps through what is clean by 64 KiB
+  without giving up its processor, in Linux 6.1 for ever if `sync_max` lies there (raid10.c,
+  raid10_sync_request: giveup). We copy that as well;
 * while a member has to recover md does nothing else. What dead nodes were writing is copied before
   it goes on, to that member as well: by us, and md reads nothing of that member meanwhile;
 * md never comes to the end of a replacement: it would put the old member out of use there and then,
@@ -85,7 +88,7 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER and array.slot is not None and self.by_bitmap:
             with array.marking():
                 array.slot.merge_own()  # all that the members have missed
-        here = self.kind is not SyncKind.RECOVER and self._goes_astray()
+        here = self._goes_astray()
         if self._passes_dirty(by_md=not here):
             raise DriverError(
                 f"array {array.name}: the bitmap marks what lies below the position"
@@ -102,8 +105,10 @@ class KernelSync:
             raise
 
     def _goes_astray(self) -> bool:
-        """Whether md would do something else, or end too early: see the rules of this file."""
+        """Whether md would do something else, end too early or never: see this file's rules."""
         array = self._array
+        if self.kind is SyncKind.RECOVER:
+            return self.by_bitmap and array.geometry.level == 10
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.members.values())
         short = bool(array.vacant) and (array.geometry.level == 10 or has_spare)
         return short or bool(array.recovering)
@@ -197,7 +202,7 @@ class KernelSync:
         if self._in_role() != self._here:
             raise DriverError(f"array {self._array.name}: a member came or went in the {self.kind}")
         extents = [(self._at_sectors, end_sectors)]
-        if self.kind in _BY_BITMAP:
+        if self.by_bitmap:
             extents = list(slot.needed_in(*extents[0]))
         copied, found = self._copy_held(extents)
         self._refuse_if_stopped()
@@ -366,13 +371,9 @@ class KernelSync:
     def _planned(self, lo: int, hi: int, end_sectors: int) -> int:
         """raid10 recovers by devices: the sectors of each; otherwise sectors of the array."""
         slot = self._array.slot
-        if self.kind is SyncKind.RECOVER:
-            if self.by_bitmap and slot is not None and self._array.geometry.level == 1:
-                return slot.needed_sectors(lo, hi)
-            return 0 if self.by_bitmap else hi - lo
         if slot is not None and self.by_bitmap:
             return slot.needed_sectors(self._at_sectors, end_sectors)
-        return end_sectors - self._at_sectors
+        return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
 
     def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
         return self._array.geometry.copy_range(lo, hi)

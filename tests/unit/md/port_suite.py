@@ -823,6 +823,30 @@ class PortSuite:
         await lab.driver.take_in(ARRAY, [device(1)])
         assert lab.data_of(device(0)) == lab.data_of(device(1))
 
+    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    async def test_re_add_in_windows_that_end_where_nothing_is_dirty(
+        self, lab: Lab, level: int, disks: int
+    ) -> None:
+        """Linux 6.1 would not come back from such a window of a raid10."""
+        state = array(level, disks)
+        length = geometry_of(state).array_sectors * SECTOR
+        missed = os.urandom(disks * CHUNK_SECTORS * SECTOR)
+        await lab.start(state)
+        await out_of_use(lab, device(0))
+        for at in (0, length // 2, length - len(missed)):
+            await lab.write(at, missed)
+        data = await lab.read(0, length)
+        back = replace(member(0, MemberState.RECOVERING), by_bitmap=True)
+        await lab.driver.add(ARRAY, back, lab.path(back.device))
+        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        for eighth in range(1, 9):
+            step = await lab.driver.limit_sync(ARRAY, eighth * SIZE_SECTORS // 8)
+            assert step.copied_sectors == step.planned_sectors
+        await lab.driver.stop_sync(ARRAY)
+        await lab.driver.take_in(ARRAY, [back.device])
+        assert images(lab, state) == (data, data)
+        assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
+
     async def test_more_roles_then_fewer(self, lab: Lab) -> None:
         """raid1: members close ranks and nothing is lost; see core/reshape.py."""
         await lab.start(array())
