@@ -136,7 +136,7 @@ class SlotBitmap:
         end = self._count if at_end else hi_sectors // self.chunk_sectors
         if first >= end:
             return
-        for one, after in self._needed_chunks(first, end):
+        for one, after in raw.extents(self._needed, end, start=first):
             raw.set_range(self._idle, one, after)
         for chunk in (*self._writers, *self._written_s):
             if first <= chunk < end:
@@ -146,19 +146,8 @@ class SlotBitmap:
 
     def needed(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         """The stretches of [lo, hi) that a sync has to copy, in rising order."""
-        chunks = raw.chunks_of(lo_sectors, hi_sectors, self.chunk_sectors)
-        for first, end in self._needed_chunks(chunks.start, chunks.stop):
-            lo = max(lo_sectors, first * self.chunk_sectors)
-            hi = min(hi_sectors, end * self.chunk_sectors)
-            if lo < hi:
-                yield lo, hi
-
-    def _needed_chunks(self, first: int, end: int) -> Iterator[tuple[int, int]]:
-        base = first // 8 * 8
-        part = bytes(self._needed[base // 8 : -(-end // 8)])
-        for one, after in raw.extents(part, end - base):
-            if base + after > first:
-                yield max(base + one, first), base + after
+        bits = bytes(self._needed)
+        return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
 
     # --- clearing ------------------------------------------------------------------------
 

@@ -128,19 +128,12 @@ class OwnSlot:
 
     def needed_in(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
         """Which parts of [lo, hi) are to be copied."""
-        for lo, hi in self._extents():
-            if max(lo, lo_sectors) < min(hi, hi_sectors):
-                yield max(lo, lo_sectors), min(hi, hi_sectors)
+        hi = min(hi_sectors, self._covered)
+        return raw.sector_extents(bytes(self._needed), hi, self._chunk, lo_sectors=lo_sectors)
 
     def next_needed(self, from_sectors: int) -> int | None:
         """The first sector from there on that is to be copied."""
-        for lo, hi in self._extents():
-            if hi > from_sectors:
-                return max(lo, from_sectors)
-        return None
-
-    def _extents(self) -> Iterator[tuple[int, int]]:
-        return raw.sector_extents(bytes(self._needed), self._covered, self._chunk)
+        return next((lo for lo, _ in self.needed_in(from_sectors, self._covered)), None)
 
     def _mark(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._count):

@@ -105,14 +105,16 @@ def extent_count(bits: bytes | bytearray, limit: int | None = None) -> int:
     return (word & ~(word << 1)).bit_count()
 
 
-def extents(bits: bytes | bytearray, limit: int | None = None) -> Iterator[tuple[int, int]]:
-    """The runs [first, end) of set bits among the first `limit`, in rising order."""
+def extents(
+    bits: bytes | bytearray, limit: int | None = None, *, start: int = 0
+) -> Iterator[tuple[int, int]]:
+    """The runs [first, end) of set bits within [start, limit), in rising order."""
     end_of_all = 8 * len(bits) if limit is None else min(limit, 8 * len(bits))
     first: int | None = None
-    bit = 0
+    bit, end_bytes = start, -(-end_of_all // 8)
     while bit < end_of_all:
         if bit % 8 == 0:  # over whole bytes that change nothing
-            found = (_SET if first is None else _CLEAR).search(bits, bit // 8)
+            found = (_SET if first is None else _CLEAR).search(bits, bit // 8, end_bytes)
             bit = 8 * found.start() if found else end_of_all
             if bit >= end_of_all:
                 break
@@ -128,11 +130,12 @@ def extents(bits: bytes | bytearray, limit: int | None = None) -> Iterator[tuple
 
 
 def sector_extents(
-    bits: bytes | bytearray, covered_sectors: int, chunk_sectors: int
+    bits: bytes | bytearray, hi_sectors: int, chunk_sectors: int, *, lo_sectors: int = 0
 ) -> Iterator[tuple[int, int]]:
-    """The runs of dirty sectors [lo, hi), the last one cut at the end of what is covered."""
-    for first, end in extents(bits, chunk_count(covered_sectors, chunk_sectors)):
-        yield first * chunk_sectors, min(end * chunk_sectors, covered_sectors)
+    """The runs of dirty sectors within [lo, hi), in rising order; no other bit is looked at."""
+    chunks = chunks_of(lo_sectors, hi_sectors, chunk_sectors)
+    for first, end in extents(bits, chunks.stop, start=chunks.start):
+        yield max(first * chunk_sectors, lo_sectors), min(end * chunk_sectors, hi_sectors)
 
 
 def union(slots: Iterable[bytes | bytearray]) -> bytes:

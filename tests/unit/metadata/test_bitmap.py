@@ -38,6 +38,15 @@ def test_bits_are_those_of_a_set(
     assert bitmap.extent_count(bits, limit) == len(runs)
 
 
+@given(st.binary(min_size=8, max_size=8), st.integers(0, 256), st.integers(0, 256))
+def test_dirty_sectors_of_a_stretch(bits: bytes, lo: int, hi: int) -> None:
+    word = int.from_bytes(bits, "little")
+    runs = list(bitmap.sector_extents(bits, hi, 4, lo_sectors=lo))
+    found = [sector for run in runs for sector in range(*run)]
+    assert found == [sector for sector in range(lo, hi) if word >> sector // 4 & 1]
+    assert all(first < end for first, end in runs)
+
+
 def test_bit_order_is_little_endian() -> None:
     bits = bytearray(4)
     bitmap.set_range(bits, 9, 10)
