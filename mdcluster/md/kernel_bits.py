@@ -103,7 +103,8 @@ class OwnSlot:
         drivers/md/md-bitmap.c), and behind this the other slots are emptied.
         """
         bits = raw.union(self._possible_bits(offset) for offset in offsets_sectors)
-        self._tell(raw.extents(bits, self._count))
+        # What md has copied in a step that failed it has forgotten, and we count on it still.
+        self._tell(raw.extents(raw.union((bits, self._needed)), self._count))
         self._array.until(lambda: self._has(bits), "md did not write the bits that it was told")
 
     def _has(self, bits: bytes) -> bool:

@@ -9,6 +9,8 @@ md copies by itself; what is decided here is how far. Rules of this file:
 * a stretch is done when md has come to its end, what it copied is flushed, no failure came up and
   at least what was planned has moved on the members;
 * when it has finished it is frozen at once, for then md would begin what is due next by itself;
+* md leaps over what is clean, whatever `sync_max` is: by chunks of the bitmap, or thousands of
+  them at once. So it may finish in any stretch behind which nothing is marked;
 * md ends the resync of a raid10 at the first stretch that has one copy left, as if it were complete
   (drivers/md/raid10.c, raid10_sync_request: chunks_skipped): where a role is vacant we copy it;
 * where a role is vacant md gives it to any spare that is attached, and recovers that one instead
@@ -174,7 +176,8 @@ class KernelSync:
         self._refuse_if_pending()
         self._refuse_if_stopped()
         if self._finished or hi <= lo:
-            return SyncStep(lo, 0, 0, self.next_dirty(lo))
+            self.position_sectors = at = max(lo, hi)
+            return SyncStep(at, 0, 0, self.next_dirty(at))
         end_sectors = self._copy_range(lo, hi)[1]
         if self._here:
             return self._copy_here(hi, end_sectors)
@@ -233,8 +236,16 @@ class KernelSync:
         self._gate_check()
 
     def _copy_below(self, hi: int) -> None:
-        self._array.dir.write("sync_max", self._md_position(hi))
-        self._wait(self._md_position(hi))
+        limit, end = self._md_position(hi), self._md_position(self._end)
+        self._array.dir.write("sync_max", limit)
+        self._wait(limit)
+        done = self._array.dir.sync_completed_sectors
+        if done is not None and limit <= done < end:
+            return
+        self._refuse_if_stopped()
+        if limit < end and self.next_dirty(hi) < self._end:
+            raise DriverError(f"array {self._array.name}: md has ended the {self.kind} before {hi}")
+        self._finish()
 
     def _to_the_last_piece(self, lo: int) -> None:
         array = self._array
@@ -248,6 +259,9 @@ class KernelSync:
     def _to_the_end(self) -> None:
         """The last stretch; md then sees recovered members as in sync."""
         self._array.dir.write("sync_max", "max")
+        self._finish()
+
+    def _finish(self) -> None:
         self._wait(None)
         self._array.freeze()
         self._finished = True
@@ -291,7 +305,7 @@ class KernelSync:
     # --- waiting ------------------------------------------------------------------------------
 
     def _wait(self, md_sectors: int | None) -> None:
-        """Until md is there (None: has finished). It drains before it says that it is there."""
+        """Until md is there (None: nowhere) or has ended. It drains before it says either."""
         place = self._array.dir.path / "sync_completed"
         fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -312,11 +326,7 @@ class KernelSync:
         if md_sectors is None:
             return not running
         self._refuse_if_stopped()
-        if not running:
-            raise DriverError(
-                f"array {self._array.name}: md has ended the {self.kind} before {md_sectors}"
-            )
-        return done is not None and done >= md_sectors
+        return not running or (done is not None and done >= md_sectors)
 
     def _refuse_if_stopped(self) -> None:
         if self._stopping:

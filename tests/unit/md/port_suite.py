@@ -847,6 +847,32 @@ class PortSuite:
         assert images(lab, state) == (data, data)
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
 
+    @pytest.mark.parametrize("level", [1, 10])
+    @pytest.mark.parametrize("kind", [SyncKind.BITMAP, SyncKind.RECOVER])
+    async def test_windows_that_are_smaller_than_the_chunks_of_the_bitmap(
+        self, lab: Lab, level: int, kind: SyncKind
+    ) -> None:
+        """As on large disks. md leaps over a clean chunk, whatever its limit: here to the end."""
+        chunk_sectors, window_sectors = SIZE_SECTORS // 4, 3 * CHUNK_SECTORS
+        await lab.start(replace(array(level), bitmap_chunk_sectors=chunk_sectors))
+        if kind is SyncKind.RECOVER:
+            await out_of_use(lab, device(1))
+            back = replace(member(1, MemberState.RECOVERING), by_bitmap=True)
+            await lab.driver.add(ARRAY, back, lab.path(back.device))
+        for chunk in (0, 2):
+            lab.put(device(0), chunk * chunk_sectors, os.urandom(chunk_sectors * SECTOR))
+        lab.put_slot(device(0), 1, bytes([0b0101]))
+        data = lab.data_of(device(0))
+        await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
+        await lab.driver.start_sync(ARRAY, kind, 0)
+        for hi in (*range(window_sectors, SIZE_SECTORS, window_sectors), SIZE_SECTORS):
+            step = await lab.driver.limit_sync(ARRAY, hi)
+            assert (step.position_sectors, step.copied_sectors) == (hi, step.planned_sectors)
+        await lab.driver.stop_sync(ARRAY)
+        if kind is SyncKind.RECOVER:
+            await lab.driver.take_in(ARRAY, [device(1)])
+        assert lab.data_of(device(1)) == data
+
     async def test_more_roles_then_fewer(self, lab: Lab) -> None:
         """raid1: members close ranks and nothing is lost; see core/reshape.py."""
         await lab.start(array())

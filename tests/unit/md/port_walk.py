@@ -54,7 +54,7 @@ from tests.unit.md.port_suite import (
 
 ME = Life(NodeId("00000000-0000-0000-0000-00000000000a"), "boot")
 DISKS = 7
-WINDOW_SECTORS = 1024
+WINDOWS_SECTORS = (384, 1024, 1408)
 STEPS = 40
 SEEDS = int(os.environ.get("MDCLUSTER_WALKS", "2"))
 
@@ -66,7 +66,8 @@ class Walk:
         self.random = random.Random(seed)
         self.done: list[str] = []
         self._lab = lab
-        state = array(level, disks)
+        # Chunks of the bitmap that are smaller than a window, and larger, as on large disks.
+        state = replace(array(level, disks), bitmap_chunk_sectors=(128, 1024)[seed % 2])
         self._state = replace(state, running=(ME,), slots=(Slot(0, ME, stay=1),), stays=1)
         self._data = bytearray(geometry_of(state).array_sectors * SECTOR)
         self._paths = {device(n): lab.path(device(n)) for n in range(DISKS)}
@@ -78,6 +79,8 @@ class Walk:
         due = self._state.sync or needs_sync(self._state)
         if due and self._state.active and not self._state.still and self.random.random() < 0.4:
             await self._copy()
+        elif self.random.random() < 0.1:
+            await self._away_and_back()
         else:
             change = self.random.choice(self._changes())(self.random.choice(self._devices()))
             await self._commit(change)
@@ -102,6 +105,14 @@ class Walk:
             lambda _: SetReadonly(ARRAY, flip),
             lambda _: StartArray(ARRAY) if not self._state.active else StopArray(ARRAY),
         ]
+
+    async def _away_and_back(self) -> None:
+        """Three changes of the same member, which hardly ever come in a row by chance."""
+        one = self.random.choice(self._state.in_sync).device
+        await self._commit(FailMember(ARRAY, one, "asked for"))
+        await self._commit(RemoveMember(ARRAY, one))
+        await self._use()
+        await self._commit(ReAddMember(ARRAY, one, self._paths[one]))
 
     async def _commit(self, change: ArrayChange) -> bool:
         state = apply_change(self._state, change, others=(), runners=(ME,))
@@ -155,9 +166,10 @@ class Walk:
         at = 0 if by_bitmap else sync.position_sectors
         if sync.kind is SyncKind.BITMAP and not redundant(self._state):
             at = SIZE_SECTORS  # there is nothing to copy it to
-        await driver.start_sync(ARRAY, sync.kind, at)
+        else:
+            await driver.start_sync(ARRAY, sync.kind, at)
         while at < SIZE_SECTORS and self.random.random() < 0.9:
-            at = min(at + WINDOW_SECTORS, SIZE_SECTORS)
+            at = min(at + self.random.choice(WINDOWS_SECTORS), SIZE_SECTORS)
             step = await driver.limit_sync(ARRAY, at)
             assert (step.position_sectors, step.copied_sectors) == (at, step.planned_sectors)
             await self._use()
@@ -178,9 +190,13 @@ class Walk:
             self._data[at : at + len(data)] = data
             await self._lab.write(at, data)
         assert await self._lab.read(0, len(self._data)) == self._data
-        if self._state.level == 1:
-            for member in self._state.in_sync:
-                assert self._lab.data_of(member.device) == self._data, member.device
+        geometry = geometry_of(self._state)
+        found = {m.role: self._lab.data_of(m.device) for m in self._state.in_sync}
+        for piece in geometry.pieces(0, geometry.array_sectors):
+            wanted = self._data[piece.lo_sectors * SECTOR : piece.hi_sectors * SECTOR]
+            for copy in piece.copies:
+                if copy.role in found:
+                    assert found[copy.role].startswith(wanted, copy.offset_sectors * SECTOR), copy
 
 
 def _offset_sectors(slot: Slot) -> int:
@@ -191,7 +207,7 @@ class WalkSuite:
     """For a driver's test module, which gives it the fixture `lab`; MDCLUSTER_WALKS: how many."""
 
     @pytest.mark.parametrize("seed", range(SEEDS))
-    @pytest.mark.parametrize(("level", "disks"), [(1, 2), (10, 4)])
+    @pytest.mark.parametrize(("level", "disks"), [(1, 2), (10, 3), (10, 4)])
     async def test_any_changes_in_a_row(self, lab: Lab, level: int, disks: int, seed: int) -> None:
         walk = Walk(lab, level, disks, seed)
         await walk.begin()
