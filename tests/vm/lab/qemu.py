@@ -10,8 +10,23 @@ from pathlib import Path
 from tests.vm.lab.processes import start
 
 PROGRAM = "qemu-system-x86_64"
-ACCELERATORS = {"kvm": "kvm", "tcg": "tcg,tb-size=256"}
-"""With a bound on translated code, in MiB: by default it may grow to a GiB for every guest."""
+ACCELERATORS = {
+    "kvm": ("-accel", "kvm", "-cpu", "max"),
+    "tcg": ("-accel", "tcg,tb-size=256", "-cpu", "qemu64,+rdrand"),
+}
+"""Emulated: with a bound on translated code, in MiB (it may grow to a GiB for every guest), and a
+plain processor, because what makes a real one fast or safe (AVX, ERMS, SMAP) makes this one slow.
+"""
+FOR_SPEED = (
+    "mitigations=off",
+    "init_on_alloc=0",
+    "nokaslr",
+    "norandmaps",  # programs start three times as fast where an emulator has them translated
+    "rodata=off",
+    "acpi=noirq",  # or a third of a second for each interrupt line
+    "cryptomgr.notests",
+)
+"""Words of the kernel's command line; none concerns md or the block layer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +68,7 @@ class Machine:
         """What to execute."""
         return [
             PROGRAM,
-            *("-name", self.name, "-accel", ACCELERATORS[self.accelerator], "-cpu", "max"),
+            *("-name", self.name, *ACCELERATORS[self.accelerator]),
             *("-m", str(self.memory_mib), "-smp", str(self.cpus)),
             *("-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"),
             *("-kernel", str(self.kernel), "-initrd", str(self.initramfs)),
@@ -66,9 +81,8 @@ class Machine:
         ]
 
     def _append(self) -> str:
-        """norandmaps: programs start three times as fast where an emulator has them translated."""
-        words = ["console=ttyS0", "loglevel=5", "panic=-1", "oops=panic", "mitigations=off"]
-        words += ["random.trust_cpu=on", "tsc=reliable", "no_timer_check", "norandmaps"]
+        words = ["console=ttyS0", "loglevel=5", "panic=-1", "oops=panic", *FOR_SPEED]
+        words += ["random.trust_cpu=on", "tsc=reliable", "no_timer_check"]
         words += ["net.ifnames=0", f"lab.dir={self.folder}", self.append]
         return " ".join(word for word in words if word)
 
