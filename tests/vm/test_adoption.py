@@ -1,32 +1,20 @@
 """Real mdadm and real md on both sides: an array taken into the cluster, and given back."""
 
-import time
-from collections.abc import Callable, Iterator
+import re
+from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
+from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.lab import Disk, Guest, Lab
+from tests.vm.lab.boot import CHECKOUT
 
 LAB = {"nodes": 1, "disks": (Disk("d1", 64), Disk("d2", 64)), "udev": True}
-ROOT = Path(__file__).parents[2]
-PYTHON = f"{ROOT}/.venv/bin/python"
-LIMIT_S = 240.0
-"""Without KVM, beside others, a guest may be slow."""
 TRIGGER = "udevadm trigger --action=add --subsystem-match=block; udevadm settle --timeout=60"
 NAMED = "/dev/mapper/d1 /dev/mapper/d2"
 
 
-def until(reached: Callable[[], bool], tell: Callable[[], str]) -> None:
-    """Ask again and again: what is waited for is the state of another machine."""
-    end_s = time.monotonic() + LIMIT_S
-    while not reached():
-        assert time.monotonic() < end_s, f"not within {LIMIT_S} s: {tell()}"
-        time.sleep(0.2)
-
-
 def mdcadm(node: Guest, words: str, *, check: bool = True) -> str:
-    command = f"{PYTHON} -m mdcluster.tools.mdcadm {words}"
-    ran = node.run(command, check=check, timeout_s=LIMIT_S)
+    ran = node.run(f"mdcadm {words}", check=check, timeout_s=LIMIT_S)
     return f"{ran.out}{ran.err}"
 
 
@@ -35,9 +23,9 @@ def active(node: Guest) -> bool:
     return " active " in node.read_text("/proc/mdstat")
 
 
-def mdstat_arrays(node: Guest) -> str:
+def mdstat_arrays(node: Guest) -> list[str]:
     """All arrays that the kernel knows, inactive ones as well."""
-    return "".join(x for x in node.read_text("/proc/mdstat").splitlines() if x.startswith("md"))
+    return re.findall(r"^md\S+", node.read_text("/proc/mdstat"), re.MULTILINE)
 
 
 def stop_native(node: Guest) -> None:
@@ -46,17 +34,14 @@ def stop_native(node: Guest) -> None:
 
 
 @contextmanager
-def cluster_of_one(node: Guest) -> Iterator[None]:
-    """Its daemon runs, over the disks of the lab."""
-    node.write_text("/etc/clusterips", "10.77.0.1 node1\n")
-    node.write_text("/etc/mdcluster.toml", "[driver]\nmembers = ['/dev/mapper/d*']\n")
-    daemon = node.spawn("daemon", f"{PYTHON} -m mdcluster.daemon.main")
+def cluster_of_one(lab: Lab) -> Iterator[None]:
+    """Its daemon runs, with the kernel's md."""
+    cluster = VmCluster(lab)
+    name = cluster.start_all()
     try:
-        until(lambda: "writer_changed" in daemon.output(), daemon.tail)
-        until(lambda: "nothing waits" in mdcadm(node, "--why", check=False), daemon.tail)
         yield
     finally:
-        daemon.kill()
+        cluster.stop(name)
 
 
 def native_array(node: Guest) -> str:
@@ -84,11 +69,13 @@ def attempts(node: Guest) -> int:
 def test_there_and_back(lab: Lab) -> None:
     node = lab["node1"]
     contents = native_array(node)
-    with cluster_of_one(node):
+    with cluster_of_one(lab):
         assert "has been started with 2 drives" in mdcadm(node, f"--adopt {NAMED}")
         node.run("udevadm settle --timeout=60")
-        assert mdstat_arrays(node) == ""  # udev looked at each close, and took nothing
+        assert mdstat_arrays(node) == ["md_data"]  # udev looked at each close, and took nothing
+        assert checksum(node) == contents
         assert "State : clean" in mdcadm(node, "--detail /dev/md/data")
+        mdcadm(node, "--stop /dev/md/data")  # while it runs its members are busy anyway
         refused_by_stock_tools(node)
         mdcadm(node, "--release /dev/md/data")
         stop_native(node)  # udev may have started it: it is a plain array again
@@ -134,10 +121,11 @@ def equal_and_clean(node: Guest, contents: str) -> None:
 
 def test_the_udev_rule_keeps_members_away(lab: Lab) -> None:
     node = lab["node1"]
-    node.run(f"cp {ROOT}/daemon/udev/63-mdcluster.rules /etc/udev/rules.d/; udevadm control -R")
+    node.run(f"cp {CHECKOUT}/daemon/udev/*.rules /etc/udev/rules.d/; udevadm control -R")
     contents = native_array(node)
-    with cluster_of_one(node):
+    with cluster_of_one(lab):
         mdcadm(node, f"--adopt {NAMED}")
+        mdcadm(node, "--stop data")
         node.run("udevadm settle --timeout=60")
         before = attempts(node)
         node.run(TRIGGER)
