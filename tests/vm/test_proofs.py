@@ -10,6 +10,7 @@ import pytest
 
 from mdcluster.control.client import RefusedError
 from mdcluster.control.verbs import Verb
+from tests.cluster.images import differences
 from tests.vm.cluster.daemon import NO_HOLDS
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk, Mood
@@ -329,22 +330,26 @@ def test_daemon_killed_and_restarted(proof: Proof) -> None:
     assert proof.verify(load)
 
 
-@only("6.12")
 def test_control_without_holds(proof: Proof) -> None:
-    """What the others prove can fail: where ranges are not held, blocks differ."""
+    """What the others prove can fail: where ranges are not held, blocks differ.
+
+    The other hosts write between the read and the write of a copy.
+    """
     cluster = proof.cluster
     proof.lab.each(lambda guest: guest.run(f"touch {NO_HOLDS}"))
-    proof.fresh()
-    writer = cluster.writer()
-    copied_to = proof.lab[writer].disks["d2"]
-    copied_to.delay(writes_ms=8000)  # what lies between the read and the write of a copy
-    with pytest.raises(AssertionError, match=r"blocks: |acknowledged|was known"):
-        with proof.load(0, tuple(proof.others(writer))) as load:
-            load.progress(writes=200)
-        assert cluster.detail().sync is not None, "it was over before"
-        # The last writes have met copies on their way, and nobody writes these blocks again.
+    try:
+        proof.fresh(paused=True)
+        writer = cluster.writer()
+        copied_to = proof.lab[writer].disks["d2"]
+        copied_to.stall_writes(proof.data_start(writer))
+        cluster.still(Verb.RESUME)
+        cluster.until(lambda: copied_to.stalled_writes() > 0, "a copy is on its way")
+        with proof.load(0, tuple(proof.others(writer)), write_only=True) as load:
+            load.progress(writes=2 * len(proof.blocks))
         copied_to.heal()
         cluster.until_in_sync()
-        proof.verify(load)
-    proof.lab.each(lambda guest: guest.run(f"rm {NO_HOLDS}"))
-    cluster.forget()  # the next one begins anew
+        assert differences(map(cluster.image, proof.members()))
+        with pytest.raises(AssertionError, match="acknowledged"):
+            proof.verify(load)
+    finally:
+        cluster.forget()  # the next one boots all guests anew

@@ -69,6 +69,15 @@ class FaultyDisk:
         with self._lock:
             self._apply(replace(self._faults, read_delay_ms=reads_ms, write_delay_ms=writes_ms))
 
+    def stall_writes(self, start: int) -> None:
+        """Those from this sector on wait until `heal`, and land then."""
+        with self._lock:
+            self._apply(replace(self._faults, stalls_from=start))
+
+    def stalled_writes(self) -> int:
+        """How many wait (drivers/md/dm-delay.c, delay_status: reads, writes, flushes)."""
+        return int(self._guest.run(f"dmsetup status {self.name}").out.split()[-2])
+
     def hang_writes(self, start: int = 0) -> None:
         """Those from this sector on do not return, and count as in flight, until `give_up`: then
         they fail."""

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 
 from tests.vm.lab.errors import LabError
 
+STALL_MS = 3_600_000
+
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
@@ -34,6 +36,8 @@ class Faults:
     bad: tuple[Stretch, ...] = ()
     read_delay_ms: int = 0
     write_delay_ms: int = 0
+    stalls_from: int | None = None
+    """Writes from this sector on wait until the next table; flushes do not."""
     loses_writes: bool = False
     """Writes are acknowledged and dropped; with no other fault at the same time."""
 
@@ -48,7 +52,7 @@ def table(device: str, broken: str, sectors: int, faults: Faults) -> str:
         if faults != Faults(loses_writes=True):
             raise LabError("a disk that loses writes cannot have another fault as well")
         return f"0 {sectors} flakey {device} 0 0 86400 1 drop_writes\n"
-    edges = {0, sectors}
+    edges = {0, sectors, faults.stalls_from or 0}
     for one in faults.bad:
         edges |= {min(one.start, sectors), min(one.end, sectors)}
     pieces = itertools.pairwise(sorted(edges))
@@ -59,6 +63,8 @@ def table(device: str, broken: str, sectors: int, faults: Faults) -> str:
 
 def _target(device: str, broken: str, start: int, faults: Faults) -> str:
     """What the sectors from this one on, up to the next edge, are."""
+    if faults.stalls_from is not None and start >= faults.stalls_from:
+        return f"delay {device} {start} 0 {device} {start} {STALL_MS} {device} {start} 0"
     here = [one for one in faults.bad if one.start <= start < one.end]
     reads_fail = any(one.reads for one in here)
     writes_fail = any(one.writes for one in here)
