@@ -254,12 +254,18 @@ class VmCluster:
         self.client(self.writer()).call(verb, StillArgs(self.proposal(), array))
 
     def create(
-        self, array: str, *disks: str, via: str = "", paused: bool = False, level: int = 1
+        self,
+        array: str,
+        *disks: str,
+        via: str = "",
+        paused: bool = False,
+        level: int = 1,
+        options: str = "",
     ) -> None:
         """By mdadm's words; it runs on all guests when this returns."""
         guest = self.lab[via or self.writer()]
         paths = " ".join(f"/dev/mapper/{disk}" for disk in disks)
-        line = f"mdcadm --create /dev/md/{array} --run -l{level} -n{len(disks)} {paths}"
+        line = f"mdcadm --create /dev/md/{array} --run -l{level} -n{len(disks)} {options} {paths}"
         guest.run(line, timeout_s=LIMIT_S)
         if paused:
             self.still(Verb.PAUSE, array)

@@ -62,31 +62,32 @@ class Proof:
         self.cluster.start_all()
         self._make()
 
-    def fresh(self, *, paused: bool = False, level: int = 0) -> None:
+    def fresh(self, *, paused: bool = False, level: int = 0, options: str = "") -> None:
         """Another array over d1 and d2, which differ in every block; its resync begins.
 
         paused: it waits for `in_mid_resync`, however long the guests take until then.
-        level: or one of LEVELS, at random.
+        level: or one of LEVELS, at random. options: more words for `--create`.
         """
         cluster = self.cluster
-        if self._untouched and not (paused or level) and cluster.detail().sync is not None:
+        any_will_do = not (paused or level or options)
+        if self._untouched and any_will_do and cluster.detail().sync is not None:
             return
         cluster.until_in_sync()
         release = ReleaseArgs(cluster.proposal(), ARRAY, force=True)
         cluster.client(cluster.writer()).call(Verb.RELEASE, release)
-        self._make(paused=paused, level=level)
+        self._make(paused=paused, level=level, options=options)
 
     def in_sync(self) -> None:
         """Its first resync, if it was new, is done."""
         self._untouched = False
         self.cluster.until_in_sync()
 
-    def _make(self, *, paused: bool = False, level: int = 0) -> None:
+    def _make(self, *, paused: bool = False, level: int = 0, options: str = "") -> None:
         self._contents += 1
         for disk in ("d1", "d2"):
             self.noise(disk)
         level = level or self.rng.choice(LEVELS)
-        self.cluster.create(ARRAY, "d1", "d2", paused=paused, level=level)
+        self.cluster.create(ARRAY, "d1", "d2", paused=paused, level=level, options=options)
         size = self.cluster.detail().array_sectors
         self._untouched = True
         self.blocks = spread(BLOCKS, size // 8, len(self.names), seed=self._contents)

@@ -1,0 +1,122 @@
+"""What an administrator changes, typed on any host while all of them write: each kernel follows."""
+
+from tests.blocks import BLOCK_BYTES
+from tests.cluster.images import SECTOR_BYTES, differences, superblock
+from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.proof import ARRAY, Proof
+from tests.vm.lab import Disk
+
+LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
+CLUSTER = {"settings": ""}  # at full speed: the next window is announced while one is copied
+PATH = f"/dev/md/{ARRAY}"
+D1, D2, D3 = (f"/dev/mapper/d{number}" for number in range(1, 4))
+HALF_BYTES = 8 << 20
+"""Of the array, roughly."""
+
+
+def mdcadm(proof: Proof, words: str) -> None:
+    """On any guest, and whatever has to be copied for it."""
+    proof.rng.choice(proof.lab.guests).run(f"mdcadm {words}", timeout_s=LIMIT_S)
+    proof.in_sync()
+
+
+def until_all_show(proof: Proof, text: str) -> None:
+    """In the kernel's own /proc/mdstat."""
+    shown = proof.cluster.mdstat
+    proof.cluster.until(lambda: all(text in shown(n) for n in proof.names), f"all show {text}")
+
+
+def use_first_half(proof: Proof) -> None:
+    proof.blocks = [one for one in proof.blocks if one.number * BLOCK_BYTES < HALF_BYTES]
+
+
+def spoil_second_half(proof: Proof) -> None:
+    """One block of d2, behind everybody's back."""
+    image = proof.cluster.image("d2")
+    with image.open("r+b") as file:
+        file.seek(superblock(image).data_offset_sectors * SECTOR_BYTES + 2 * HALF_BYTES)
+        file.write(proof.rng.randbytes(BLOCK_BYTES))
+
+
+def different_blocks(proof: Proof) -> int:
+    return len(differences(map(proof.cluster.image, proof.members())))
+
+
+def test_check_and_repair(proof: Proof) -> None:
+    """What hosts are just writing is no mismatch; a spoiled block is, until it is repaired."""
+    proof.fresh()
+    proof.in_sync()
+    use_first_half(proof)
+    with proof.load() as load:
+        load.progress()
+        mdcadm(proof, f"--action=check {PATH}")
+        assert not proof.cluster.detail().mismatched_sectors
+        spoil_second_half(proof)
+        for action in ("check", "repair"):
+            mdcadm(proof, f"--action={action} {PATH}")
+            assert proof.cluster.detail().mismatched_sectors, action
+        load.progress()
+    assert proof.verify(load)
+
+
+def test_re_add_copies_what_any_host_has_written_and_no_more(proof: Proof) -> None:
+    proof.fresh(options="--assume-clean --bitmap-chunk=64K")
+    use_first_half(proof)
+    mdcadm(proof, f"{PATH} --fail {D2} --remove {D2}")
+    until_all_show(proof, "[2/1] [U_]")
+    with proof.load() as load:
+        load.progress()
+        mdcadm(proof, f"{PATH} --re-add {D2}")
+        until_all_show(proof, "[2/2] [UU]")
+        load.progress()
+    for disk in ("d1", "d2"):
+        assert load.verify([proof.cluster.image(disk)])
+    assert different_blocks(proof) >= HALF_BYTES // BLOCK_BYTES, "the second half was copied"
+
+
+def test_less_of_each_member_and_more_again(proof: Proof) -> None:
+    proof.fresh()
+    proof.in_sync()
+    whole_kib = proof.cluster.detail().array_sectors // 2
+    use_first_half(proof)
+    with proof.load() as load:
+        load.progress()
+        mdcadm(proof, f"--grow {PATH} --force --size={HALF_BYTES // 1024}")
+        until_all_show(proof, f" {HALF_BYTES // 1024} blocks")
+        spoil_second_half(proof)
+        load.progress()
+        mdcadm(proof, f"--grow {PATH} --size={whole_kib}")
+        until_all_show(proof, f" {whole_kib} blocks")
+        proof.in_sync()
+        load.progress()
+    assert proof.verify(load)
+
+
+def test_replace(proof: Proof) -> None:
+    proof.fresh()
+    proof.in_sync()
+    proof.noise("d3")
+    with proof.load() as load:
+        load.progress()
+        mdcadm(proof, f"{PATH} --add {D3} --replace {D1}")
+        mdcadm(proof, f"{PATH} --remove {D1}")
+        until_all_show(proof, "[2/2] [UU]")
+        load.progress()
+    assert proof.members() == ["d2", "d3"]
+    assert proof.verify(load)
+
+
+def test_one_member_more_and_one_less(proof: Proof) -> None:
+    proof.fresh(level=1)
+    proof.in_sync()
+    proof.noise("d3")
+    with proof.load() as load:
+        load.progress()
+        mdcadm(proof, f"--grow {PATH} -n3 --add {D3}")
+        until_all_show(proof, "[3/3] [UUU]")
+        mdcadm(proof, f"{PATH} --fail {D1} --remove {D1}")
+        mdcadm(proof, f"--grow {PATH} -n2")
+        until_all_show(proof, "[2/2] [UU]")
+        load.progress()
+    assert proof.members() == ["d2", "d3"]
+    assert proof.verify(load)
