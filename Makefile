@@ -38,8 +38,10 @@ demo: $(READY) ## three daemons, a RAID1, a resync taken over: watch it (under 4
 test: SEEDS := 600
 test: tools $(READY) lint scenarios sim planted unit cluster $(or $(VM),vm-smoke) ## everything (VM=vm: all of the vm tier)
 
-# Tests in as many processes as there are cores; those of guests alone, for they need them all.
+# Tests in as many processes as there are cores; those of several guests alone, for they need them all.
 SPREAD := -n $(JOBS) --dist worksteal
+SIDE_BY_SIDE := -n $(JOBS) --maxprocesses 4 --dist loadgroup
+IN_GUESTS := MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) $(BIN)/pytest --instafail
 
 lint: $(READY) ## formatting, linter, strict types
 	$(BIN)/ruff format --check .
@@ -62,18 +64,19 @@ sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
 
 vm: vm-tools $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
-	MDCLUSTER_VM_KERNEL=$(KERNEL) $(BIN)/pytest -q --durations=12 tests/vm
+	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
+	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm
 
 vm-soak: vm-tools $(READY) ## ROUNDS=10 of every proof at random moments, both kernels (VM_SEED=n: again)
-	MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_ROUNDS=$(or $(ROUNDS),10) MDCLUSTER_VM_SEED=$(VM_SEED) \
-		$(BIN)/pytest -v tests/vm/test_proofs.py tests/vm/test_other_eyes.py
+	MDCLUSTER_VM_ROUNDS=$(or $(ROUNDS),10) $(IN_GUESTS) -v -m proof tests/vm
 
 vm-bench: vm-tools $(READY) ## the figures of real kernels (KERNEL=6.1, ROUNDS=5, FIGURE=takeover)
 	$(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(addprefix --figure ,$(FIGURE))
 
 vm-smoke: vm-tools $(READY) ## a few of them, other ones each time (VM_SEED=n: again)
-	MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) $(BIN)/pytest -q -m smoke tests/vm
+	$(IN_GUESTS) -q -m 'smoke and small' $(SIDE_BY_SIDE) tests/vm
+	$(IN_GUESTS) -v -m 'smoke and not small' tests/vm
 
 lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (KERNEL=6.1)
 	@$(BIN)/python -m tests.vm.lab up $(if $(KERNEL),--kernel $(KERNEL))
@@ -86,10 +89,11 @@ tools: ## the tools that tests compare with: installed if root, named if not
 
 vm-tools: ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \
-		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm
+		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm udevadm:udev systemctl:systemd
 
 $(READY): setup.cfg pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
+	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/need-tools.sh ensurepip:python3-venv
 	$(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --disable-pip-version-check --editable '.[dev]' >$(VENV)/install.log 2>&1 \
 		|| { cat $(VENV)/install.log; exit 1; }

@@ -42,6 +42,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "vm: stock kernels in virtual machines")
     config.addinivalue_line("markers", "smoke: the few of them that `make test` runs")
     config.addinivalue_line("markers", "kernel(series): on this one only, unless it was chosen")
+    config.addinivalue_line("markers", "proof: of a cluster under load; `make vm-soak` repeats it")
+    config.addinivalue_line("markers", "small: needs one processor, so others may run beside it")
     config.addinivalue_line("markers", "long: takes minutes, only where a kernel was chosen")
 
 
@@ -61,16 +63,26 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     if not ROUNDS and not CHOSEN:
         items[:] = [item for item in items if not _left_out(item)]
     proofs = [item for item in items if "proof" in getattr(item, "fixturenames", ())]
-    proofs = [item for item in proofs if "control" not in item.name]  # that one tests the tests
+    for item in proofs:
+        item.add_marker(pytest.mark.proof)
     for item in random.Random(SEED).sample(proofs, min(SMOKE_PROOFS, len(proofs))):
         item.add_marker(pytest.mark.smoke)
     missing = shutil.which(PROGRAM, path=TOOLS_PATH) is None
     for item in items:
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.vm)
+            _mark_if_small(item)
             if missing:
                 item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing: make vm-tools"))
     yield  # by now -m may look at the marks
+
+
+def _mark_if_small(item: pytest.Item) -> None:
+    """Tests of one guest; those that share it stay in one process."""
+    if isinstance(item, pytest.Function) and getattr(item.module, "LAB", {}).get("nodes") == 1:
+        group = f"{item.path.stem}-{item.callspec.params['kernel']}"
+        item.add_marker(pytest.mark.small)
+        item.add_marker(pytest.mark.xdist_group(group))
 
 
 def _round(item: pytest.Item) -> int:
