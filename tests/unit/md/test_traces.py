@@ -26,14 +26,12 @@ DIFFERS: Final = {
     "read error of the last one": (10, "a kernel does not tell of it"),
     "hold": (9, "a kernel holds a write that ends where the range begins"),
     "hold over a failed write": (6, "Linux 6.12: it returns only when that is released"),
-    "recovery": (25, "read of a member not taken in: md reads it once it has finished"),
     "added by bitmap": (15, "a kernel copies a chunk more than the embedded driver"),
     "resync meets a bad member": (18, "what a write missed, the embedded driver copies once more"),
     "a member faulty in a resync": (17, "degraded, the embedded driver keeps its bits longer"),
     "a degraded array's bits": (8, "a kernel's driver tells of none that md has set by itself"),
     "raid10": (23, "bits of when it was degraded are still set on a kernel"),
-    "spare": (11, "a kernel does not let the spare go"),
-    "replacement": (11, "a kernel's md sets the old one faulty by itself, and tells of it"),
+    "replacement": (13, "a kernel's md ends the use of the old one as it takes the new one in"),
 }
 
 

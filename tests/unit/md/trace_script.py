@@ -555,11 +555,11 @@ limit_sync 8
 restart
 limit_sync 16
 next_dirty 0
+activate
 set_bits 8 24
 start_sync resync 0
 limit_sync 24
 stop_sync
-activate
 hold 0 0
 """,
     "refusals": f"""
