@@ -46,6 +46,8 @@ IN_GUESTS := MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) $(BIN)/p
 lint: $(READY) ## formatting, linter, strict types
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+	@rm -rf $(VENV)/typed && mkdir -p $(VENV)/typed/mdcluster
+	@ln -sr mdcluster/* daemon tools $(VENV)/typed/mdcluster/
 	$(BIN)/mypy
 
 unit: $(READY) ## pure functions, codecs, formats, drivers

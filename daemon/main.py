@@ -182,7 +182,7 @@ async def _serve(service: "Service") -> int:
 
 
 def _self_test(*, json: bool) -> int:
-    from mdcluster.md.selftest import as_json, passed, self_test  # noqa: PLC0415
+    from mdcluster.md.kernel.selftest import as_json, passed, self_test  # noqa: PLC0415
 
     outcomes = []
     for outcome in self_test():

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.control.arrays import MdstatData
+from mdcluster.control.mdstat import mdstat
 from mdcluster.daemon.overlay import Overlay
 from mdcluster.runtime import observe
-from mdcluster.tools.mdstat import mdstat
 from mdcluster.workers import Workers
 
 log = logging.getLogger("mdcluster.daemon")

@@ -1,0 +1,5 @@
+"""Cluster-aware Linux software RAID."""
+
+from mdcluster import aliases
+
+aliases.install()

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from mdcluster.md import nbd_protocol as proto
-from mdcluster.md.nbd_protocol import (
+from mdcluster.md.nbd import protocol as proto
+from mdcluster.md.nbd.protocol import (
     Command,
     CommandFlag,
     Export,
@@ -32,7 +32,7 @@ from mdcluster.md.nbd_protocol import (
     OptionReply,
     Request,
 )
-from mdcluster.md.nbd_socket import StreamSocket
+from mdcluster.md.nbd.socket import StreamSocket
 
 _INFO_REPLIES_MAX: Final = 64
 _COOKIE_MASK: Final = (1 << 64) - 1

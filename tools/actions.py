@@ -41,11 +41,11 @@ from mdcluster.control.verbs import (
     Verb,
 )
 from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
-
-from . import mdadmconf, values
-from .command import NODE_ACTIONS, Command, Step
-from .options import Mode
-from .output import Output, device_of
+from mdcluster.tools import mdadmconf
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.command import NODE_ACTIONS, Command, Step
+from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.output import Output, device_of
 
 _MEMBER_VERBS: Final = {
     "fail": Verb.FAIL,
@@ -365,7 +365,7 @@ class Changer:
         }
         self.results.append(result)
         if self._dry_run:
-            from . import plan  # noqa: PLC0415
+            from mdcluster.tools import plan  # noqa: PLC0415
 
             result |= {"state": "planned", "plan": reply.data}
             if not self._command.has("json"):

@@ -8,8 +8,7 @@ from typing import Final
 
 from mdcluster.control.arrays import Waiting
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, WhyData
-
-from .output import Output, duration, one_line
+from mdcluster.tools.output import Output, duration, one_line
 
 _TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "LINKS")
 COLOUR: Final = {"alive": "green", "suspect": "yellow", "silent": "red"}

@@ -21,8 +21,7 @@ from mdcluster.control.arrays import (
     SyncWord,
 )
 from mdcluster.texts import human_size, printable
-
-from .output import device_of, duration
+from mdcluster.tools.output import device_of, duration
 
 _DOING: Final = {
     SyncWord.RESYNC: ("resyncing", "Resync"),

@@ -34,11 +34,10 @@ from mdcluster.metadata.superblock import (
     stored_checksum,
 )
 from mdcluster.texts import printable
-
-from .command import Command
-from .detail import quoted
-from .output import Output, device_of
-from .values import UsageError
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.detail import quoted
+from mdcluster.tools.output import Output, device_of
 
 
 class Shown(NamedTuple):
@@ -93,7 +92,7 @@ def _passed_over(member: scan.Member, command: Command) -> bool:
 
 def _all_devices(config: str | None) -> list[str]:
     """In mdadm's order: what a pattern finds is taken from its end (config.c, conf_get_devs)."""
-    from .mdadmconf import device_words  # noqa: PLC0415
+    from mdcluster.tools.mdadmconf import device_words  # noqa: PLC0415
 
     words = device_words(config) or ["partitions"]
     paths: list[str] = []

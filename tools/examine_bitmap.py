@@ -26,9 +26,8 @@ from mdcluster.metadata.superblock import (
     md_uuid,
 )
 from mdcluster.texts import human_size, printable
-
-from .command import Command
-from .output import Output
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.output import Output
 
 _STATES: Final = {0: "OK", 2: "Out of date"}
 _CHUNK_UNITS: Final = ("B", "KB", "MB", "GB", "TB")

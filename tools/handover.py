@@ -11,16 +11,16 @@ import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from . import values
-from .checks import ON_ARRAYS
-from .command import Command, Step
-from .options import Mode, Standing
-from .output import Output
-from .table import OPTIONS
-from .values import UsageError
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.checks import ON_ARRAYS
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.cli.options import Mode, Standing
+from mdcluster.tools.cli.table import OPTIONS
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output
 
 if TYPE_CHECKING:
-    from .mdadmconf import ArrayLine
+    from mdcluster.tools.mdadmconf import ArrayLine
 
 MDADM_ENV: Final = "MDCADM_MDADM"
 """Names the program in place of ``mdadm``; for tests, and where it is not in the path."""
@@ -167,7 +167,7 @@ def _starts(command: Command) -> bool:
 
 def _configured(command: Command, known: frozenset[str]) -> bool:
     """Whether mdadm's configuration file names the array, and means none of the cluster."""
-    from .mdadmconf import FILES, ConfError, read_arrays  # noqa: PLC0415
+    from mdcluster.tools.mdadmconf import FILES, ConfError, read_arrays  # noqa: PLC0415
 
     for path in (command.given.get("config"), *FILES):
         if path:

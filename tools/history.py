@@ -9,8 +9,7 @@ from typing import Final, NamedTuple
 from mdcluster.control.client import Client
 from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.verbs import HistoryArgs, Verb
-
-from .output import one_line
+from mdcluster.tools.output import one_line
 
 PAGES_MAX: Final = 64
 """More than a daemon keeps."""

@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from mdcluster.errors import MdclusterError
-
-from . import grammar, handover
-from .checks import check
-from .command import Command, Plea
-from .output import Output, nobody_reads, ready_streams
-from .values import UsageError
+from mdcluster.tools import handover
+from mdcluster.tools.cli import grammar
+from mdcluster.tools.cli.checks import check
+from mdcluster.tools.cli.command import Command, Plea
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output, nobody_reads, ready_streams
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
@@ -62,7 +62,7 @@ def _run(words: list[str], output: Output) -> int:
     except UsageError:
         raise
     except MdclusterError as error:
-        from .reports import error_code  # noqa: PLC0415
+        from mdcluster.tools.reports import error_code  # noqa: PLC0415
 
         output.error(str(error))
         return handed | error_code(command)
@@ -79,18 +79,18 @@ def _dispatch(command: Command, output: Output) -> int:
 def _one(command: Command, output: Output) -> int:
     action = command.action
     if action == "examine":
-        from . import examine  # noqa: PLC0415
+        from mdcluster.tools import examine  # noqa: PLC0415
 
         return examine.run(command, output)
     if action == "examine-bitmap":
-        from . import examine_bitmap  # noqa: PLC0415
+        from mdcluster.tools import examine_bitmap  # noqa: PLC0415
 
         return examine_bitmap.run(command, output)
     if action in ("query", "examine-badblocks"):
-        from . import query  # noqa: PLC0415
+        from mdcluster.tools import query  # noqa: PLC0415
 
         return (query.query if action == "query" else query.badblocks)(command, output)
-    from . import reports  # noqa: PLC0415
+    from mdcluster.tools import reports  # noqa: PLC0415
 
     if action == "check-timing":
         return reports.check_timing(command, output)
@@ -98,18 +98,20 @@ def _one(command: Command, output: Output) -> int:
 
     path = socket_path(command.given.get("socket"))
     if action in _STREAMS:
-        code: int = import_module(f".{_STREAMS[action]}", __package__).run(command, path, output)
+        code: int = import_module(f".live.{_STREAMS[action]}", __package__).run(
+            command, path, output
+        )
         return code
     with Client(path) as client:
         if action in reports.REPORTS:
             return reports.REPORTS[action](command, client, output)
-        from .actions import Changer  # noqa: PLC0415
+        from mdcluster.tools.actions import Changer  # noqa: PLC0415
 
         return Changer(command, client, output).run()
 
 
 def _answer(plea: Plea) -> str:
-    from . import usage  # noqa: PLC0415
+    from mdcluster.tools.cli import usage  # noqa: PLC0415
 
     if plea.what == "version":
         return usage.version_text()

@@ -17,14 +17,12 @@ from uuid import UUID
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.scan import MAX_DEVICES, Scan, scan
 from mdcluster.texts import printable
-from mdcluster.tools import (
-    inspect_bitmaps,
-    inspect_compare,
-    inspect_quorum,
-    inspect_verify,
-    inspect_views,
-)
-from mdcluster.tools.inspect_report import Report, Section
+from mdcluster.tools.inspection import bitmaps as inspect_bitmaps
+from mdcluster.tools.inspection import compare as inspect_compare
+from mdcluster.tools.inspection import quorum as inspect_quorum
+from mdcluster.tools.inspection import verify as inspect_verify
+from mdcluster.tools.inspection import views as inspect_views
+from mdcluster.tools.inspection.report import Report, Section
 from mdcluster.tools.output import nobody_reads, ready_streams
 
 EXIT_FINE: Final = 0

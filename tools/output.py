@@ -11,8 +11,7 @@ from typing import Any, TextIO
 
 from mdcluster.control.shape import plain
 from mdcluster.texts import printable
-
-from .values import NAME_MAX
+from mdcluster.tools.cli.values import NAME_MAX
 
 NAME = "mdcadm"
 ASKED_MAX = 5

@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from .options import Mode, Option, Standing
-from .table import GROUPS, OPTIONS
+from mdcluster.tools.cli.options import Mode, Option, Standing
+from mdcluster.tools.cli.table import GROUPS, OPTIONS
 
 _HEAD: Final = """\
 # The options of mdadm, and what mdcadm makes of them
 
-Made from `tools/table.py` by `make generated`; not to be edited. All long options of mdadm 4.0 to
+Made from `tools/cli/table.py` by `make generated`; do not edit. All long options of mdadm 4.0 to
 4.6, with their letters and the modes that they are valid in. This is about arrays of the cluster;
 commands on an array or a device that is not the cluster's are handed over to the real mdadm,
 unchanged (see [CONTROL.md](CONTROL.md)).
@@ -128,7 +128,7 @@ def _bash() -> str:
         if _of_value(value)
     )
     return f"""\
-# bash completion of mdcadm; made from tools/table.py by `make generated`.
+# bash completion of mdcadm; made from tools/cli/table.py by `make generated`.
 _mdcadm() {{
   local cur="${{COMP_WORDS[COMP_CWORD]}}" prev="${{COMP_WORDS[COMP_CWORD-1]}}" words=""
   if [ "$prev" = "=" ]; then prev="${{COMP_WORDS[COMP_CWORD-2]}}"; fi
@@ -161,7 +161,7 @@ def _zsh() -> str:
     lines = [f"  '--{o.name}{_zsh_value(o)}' \\\n" for o in _honoured()]
     return (
         "#compdef mdcadm\n"
-        "# zsh completion of mdcadm; made from tools/table.py by `make generated`.\n"
+        "# zsh completion of mdcadm; made from tools/cli/table.py by `make generated`.\n"
         "_arguments \\\n" + "".join(lines) + "  '*:array or device:_files'\n"
     )
 
@@ -177,7 +177,7 @@ def _zsh_value(option: Option) -> str:
 
 
 def _fish() -> str:
-    lines = ["# fish completion of mdcadm; made from tools/table.py by `make generated`.\n"]
+    lines = ["# fish completion of mdcadm; made from tools/cli/table.py by `make generated`.\n"]
     for option in _honoured():
         line = f"complete -c mdcadm -l {option.name} -d '{_bare(option.text)}'"
         if option.needs_value:

@@ -6,9 +6,8 @@ import os
 from typing import TYPE_CHECKING, Protocol
 
 from mdcluster.control.arrays import SyncInfo
-
-from .mdstat import sync_line
-from .output import Output
+from mdcluster.control.mdstat import sync_line
+from mdcluster.tools.output import Output
 
 if TYPE_CHECKING:
     from rich.progress import Progress as RichProgress

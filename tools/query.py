@@ -21,11 +21,10 @@ from mdcluster.metadata.errors import MetadataError, UnsupportedError
 from mdcluster.metadata.native import bad_extents
 from mdcluster.metadata.superblock import FEATURE_BAD_BLOCKS, SECTOR, Superblock
 from mdcluster.texts import human_size_brief, printable
-
-from .command import Command
-from .examine import shown
-from .output import Output
-from .values import array_name
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import array_name
+from mdcluster.tools.examine import shown
+from mdcluster.tools.output import Output
 
 if TYPE_CHECKING:
     from mdcluster.control.arrays import ArrayDetail

@@ -7,9 +7,8 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.shape import build
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
-
-from .command import Command, Step
-from .output import Output, device_of
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.output import Output, device_of
 
 TEST_ERROR = 4
 """--detail --test: the array could not be looked at."""
@@ -19,7 +18,7 @@ WAIT_ERROR = 2
 
 def detail(command: Command, client: Client, output: Output) -> int:
     """--detail of all devices; exit codes are or-ed, as in mdadm."""
-    from . import detail as printer  # noqa: PLC0415  each report loads its own printer only
+    from mdcluster.tools import detail as printer  # noqa: PLC0415  each report loads its own printer only
 
     code, found = 0, []
     words = {step.device: step.word for step in command.steps if step.word.startswith("/dev/")}
@@ -68,7 +67,7 @@ def _known_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
 
 def mdstat(command: Command, client: Client, output: Output) -> int:
     """--mdstat."""
-    from . import mdstat as printer  # noqa: PLC0415
+    from mdcluster.control import mdstat as printer  # noqa: PLC0415
 
     data = client.ask(Verb.MDSTAT, NoArgs(), MdstatData)
     if command.has("json"):
@@ -81,8 +80,7 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
 def cluster(command: Command, client: Client, output: Output) -> int:
     """--cluster."""
     from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
-
-    from .cluster import cluster_text  # noqa: PLC0415
+    from mdcluster.tools.cluster import cluster_text  # noqa: PLC0415
 
     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
     if command.has("json"):
@@ -99,8 +97,7 @@ _OF_EVERYTHING = ("writer", "refused", "lease", "md_hangs", "state_directory")
 def why(command: Command, client: Client, output: Output) -> int:
     """--why."""
     from mdcluster.control.status import WhyData  # noqa: PLC0415
-
-    from .cluster import why_text  # noqa: PLC0415
+    from mdcluster.tools.cluster import why_text  # noqa: PLC0415
 
     data = client.ask(Verb.WHY, NoArgs(), WhyData)
     if command.names:
@@ -132,7 +129,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
 
 
 def _wait_one(name: str, client: Client, output: Output) -> bool:
-    from .progress import Progress, make_progress  # noqa: PLC0415
+    from mdcluster.tools.progress import Progress, make_progress  # noqa: PLC0415
 
     progress: Progress | None = None
 
@@ -190,7 +187,7 @@ def check_timing(command: Command, output: Output) -> int:
 
 def history(command: Command, client: Client, output: Output) -> int:
     """--history."""
-    from . import history as printer  # noqa: PLC0415
+    from mdcluster.tools import history as printer  # noqa: PLC0415
 
     found = printer.fetch(client)
     if command.names:

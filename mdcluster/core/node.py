@@ -22,9 +22,6 @@ without an I/O lease, pinning reads, the writer's own proposals), then the timer
 from collections.abc import Callable, Iterable
 
 from mdcluster.core import routes
-from mdcluster.core.asks import Asks
-from mdcluster.core.commits import Commits
-from mdcluster.core.departures import NO_VOTER, STOPS, Departures
 from mdcluster.core.effects import (
     Effect,
     EraseSuperblock,
@@ -58,11 +55,19 @@ from mdcluster.core.events import (
     SyncStopped,
     Tick,
 )
-from mdcluster.core.feeding import Feeding
-from mdcluster.core.foresight import Foresight
-from mdcluster.core.holds import Holds
-from mdcluster.core.keeper import Keeper
+from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.foresight import Foresight
+from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.preparing import Preparing
+from mdcluster.core.leader.resync import Pass
 from mdcluster.core.ledger import Ledger
+from mdcluster.core.local.asks import Asks
+from mdcluster.core.local.departures import NO_VOTER, STOPS, Departures
+from mdcluster.core.local.feeding import Feeding
+from mdcluster.core.local.holds import Holds
+from mdcluster.core.local.pins import Pins
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.responder import Responder
 from mdcluster.core.membership import Membership
 from mdcluster.core.messages import (
     Abandon,
@@ -103,11 +108,6 @@ from mdcluster.core.model import (
     StartArray,
     SyncLimits,
 )
-from mdcluster.core.pins import Pins
-from mdcluster.core.preparing import Preparing
-from mdcluster.core.replica import Replica
-from mdcluster.core.responder import Responder
-from mdcluster.core.resync import Pass
 from mdcluster.core.rounds import Rounds
 from mdcluster.core.timing import Timing
 from mdcluster.core.view import NodeView, view_of

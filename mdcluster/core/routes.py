@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from mdcluster.core import asks, commits, departures, election, replica, responder, rounds
+from mdcluster.core import election, rounds
 from mdcluster.core.env import TimerKey
 from mdcluster.core.events import (
     Applied,
@@ -36,6 +36,8 @@ from mdcluster.core.events import (
     Tick,
     Wondered,
 )
+from mdcluster.core.leader import commits
+from mdcluster.core.local import asks, departures, replica, responder
 from mdcluster.core.messages import (
     Abandon,
     Advice,

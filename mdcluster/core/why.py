@@ -6,12 +6,12 @@ Nothing is decided here. What only one part of the core knows of, that part says
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from mdcluster.core.arrays import LAST_IS_LOST, free_slots
-from mdcluster.core.evaluation import state_of
-from mdcluster.core.geometry import survives_without
+from mdcluster.core.leader.evaluation import state_of
+from mdcluster.core.leader.preparing import Missing
+from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life
-from mdcluster.core.preparing import Missing
-from mdcluster.core.tracks import Stage, Track
+from mdcluster.core.rules.arrays import LAST_IS_LOST, free_slots
+from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause, Wait
 
 if TYPE_CHECKING:

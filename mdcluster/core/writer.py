@@ -7,6 +7,7 @@ here one of them hears what comes of another.
 from typing import TYPE_CHECKING
 
 from mdcluster.core.env import TimerKey
+from mdcluster.core.leader.tracks import Ask, Track
 from mdcluster.core.ledger import without_gone
 from mdcluster.core.messages import BeatAck, Consult, Propose
 from mdcluster.core.model import (
@@ -25,8 +26,7 @@ from mdcluster.core.model import (
     Stamp,
     StartArray,
 )
-from mdcluster.core.tracks import Ask, Track
-from mdcluster.core.voters import birth
+from mdcluster.core.rules.voters import birth
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node

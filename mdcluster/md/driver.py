@@ -1,6 +1,6 @@
 """The md port: what mdcluster needs of an md implementation, and no more.
 
-Two drivers speak it: :mod:`mdcluster.md.embedded` (user space, over files or block
+Two drivers speak it: :mod:`mdcluster.md.embedded.driver` (user space, over files or block
 devices) and the kernel's md. Every call is one step of the recipes that md's sysfs offers
 for arrays with externally managed metadata; the semantics are those of a stock kernel:
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
 from mdcluster.md.driver import DriverError, GateCheck, MdDriver
-from mdcluster.md.embedded import EmbeddedDriver
-from mdcluster.md.kernel import KernelDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
+from mdcluster.md.kernel.driver import KernelDriver
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """Drawn by the kernel at each boot (random(4))."""

@@ -2,7 +2,7 @@
 
 The shape comes first, with the members as they are here: a change of it is committed on a state
 that every node has applied, so that all members close ranks in the same way (see
-:mod:`mdcluster.core.reshape`).
+:mod:`mdcluster.core.rules.reshape`).
 
 What a commit says about members is carried out so that the array never loses its last good one on
 the way: members that became good are taken in first, then others are failed and removed, then

@@ -13,8 +13,8 @@ raid1). Offsets on members count from the start of their data.
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from mdcluster.core.geometry import NEAR, copies_of
 from mdcluster.core.model import ArrayState
+from mdcluster.core.rules.geometry import NEAR, copies_of
 from mdcluster.errors import MdclusterError
 
 RAID10_NEAR2 = 0x102

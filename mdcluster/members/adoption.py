@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.core.geometry import array_size_sectors, copies_of, data_sets
 from mdcluster.core.model import AdoptArray, ArrayId, ArrayState, DeviceId, Member, MemberState
-from mdcluster.core.statecheck import level_problem, name_problem
+from mdcluster.core.rules.geometry import array_size_sectors, copies_of, data_sets
+from mdcluster.core.rules.statecheck import level_problem, name_problem
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.metadata import bitmap

@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from uuid import UUID
 
-from mdcluster.core.geometry import array_size_sectors
 from mdcluster.core.model import (
     ZERO,
     ArrayState,
@@ -29,6 +28,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import (
     MembersError,
     NewerFoundError,

@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from mdcluster.core.creation import erase_problem
 from mdcluster.core.model import (
     ZERO,
     AdoptArray,
@@ -28,6 +27,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.gate import Gate, GateShutError

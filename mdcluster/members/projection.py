@@ -16,8 +16,8 @@ cluster lives. Three things are worth knowing:
 from dataclasses import replace
 from uuid import UUID
 
-from mdcluster.core.geometry import copies_of
 from mdcluster.core.model import ArrayState, Member, MemberState, Stamp
+from mdcluster.core.rules.geometry import copies_of
 from mdcluster.members.errors import MembersError
 from mdcluster.metadata.superblock import (
     FEATURE_REPLACEMENT,

@@ -27,10 +27,6 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
-from mdcluster.core.adoption import adoption_problem
-from mdcluster.core.arrays import Refused, apply_change
-from mdcluster.core.creation import erase_problem
-from mdcluster.core.geometry import copies_of, survives_without
 from mdcluster.core.model import (
     AddMember,
     AdoptArray,
@@ -61,6 +57,10 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
+from mdcluster.core.rules.adoption import adoption_problem
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
 from mdcluster.metadata.layout import (

@@ -8,9 +8,9 @@ from dataclasses import replace
 from uuid import UUID, uuid4
 
 from mdcluster.control.verbs import MISSING, CreateArgs
-from mdcluster.core.creation import taken
 from mdcluster.core.model import MEMBERS_MAX, ArrayId, ArrayState, CreateArray, DeviceId, NewMember
-from mdcluster.core.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
+from mdcluster.core.rules.creation import taken
+from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.devnames import plain_name
 from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
 from mdcluster.members.look import Look

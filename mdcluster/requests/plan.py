@@ -2,14 +2,13 @@
 
 What md would be told is found by the planner that tells it (:mod:`mdcluster.md.plan`), from the
 state as it is to the one that would be committed; the rest follows the pipeline of
-`mdcluster.core.commits`.
+`mdcluster.core.leader.commits`.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
-from mdcluster.core.geometry import array_size_sectors, needs_sync
 from mdcluster.core.model import (
     AddMember,
     AdoptArray,
@@ -29,6 +28,7 @@ from mdcluster.core.model import (
     SetSize,
 )
 from mdcluster.core.rounds import Kind
+from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
 from mdcluster.md import plan as md
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.differences import Names, differences

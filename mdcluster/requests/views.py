@@ -33,7 +33,6 @@ from mdcluster.control.status import (
     Quorum,
     WhyData,
 )
-from mdcluster.core.geometry import array_size_sectors, end_sectors, needs_sync, shown_array_sectors
 from mdcluster.core.membership import WRITABLE
 from mdcluster.core.model import (
     ZERO,
@@ -45,6 +44,12 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
     SyncKind,
+)
+from mdcluster.core.rules.geometry import (
+    array_size_sectors,
+    end_sectors,
+    needs_sync,
+    shown_array_sectors,
 )
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause

@@ -21,8 +21,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from mdcluster.core.geometry import array_size_sectors
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Entry
+from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.errors import MdclusterError
 from mdcluster.md.driver import MdDriver
 from mdcluster.runtime.ports import Applier

@@ -27,7 +27,7 @@ from mdcluster.core.model import ArrayId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES

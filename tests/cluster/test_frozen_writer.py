@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.control.verbs import Verb
-from mdcluster.md.embedded_sync import DEPTH
+from mdcluster.md.embedded.sync import DEPTH
 from tests.blocks import BLOCK_BYTES, Block, spread
 from tests.cluster.images import assert_holds, assert_identical, fill_with_noise, superblock
 from tests.cluster.proof import (

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from mdcluster.core import model as m
-from mdcluster.core.creation import create as create_state
+from mdcluster.core.rules.creation import create as create_state
 from tests.scenarios.hosts import Host
 from tests.scenarios.words import MIB
 

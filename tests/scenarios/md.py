@@ -9,8 +9,7 @@ from typing import Any
 
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
-from mdcluster.core.geometry import end_sectors
-from mdcluster.core.holds import WHOLE_SECTORS
+from mdcluster.core.local.holds import WHOLE_SECTORS
 from mdcluster.core.model import (
     LOOKING,
     ZERO,
@@ -20,6 +19,7 @@ from mdcluster.core.model import (
     MemberState,
     SyncKind,
 )
+from mdcluster.core.rules.geometry import end_sectors
 from tests.scenarios import words
 from tests.scenarios.script import ScenarioError
 from tests.scenarios.words import MIB

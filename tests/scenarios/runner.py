@@ -16,8 +16,8 @@ from mdcluster.core.events import (
     ShutdownAsked,
     Wondered,
 )
-from mdcluster.core.geometry import needs_sync
 from mdcluster.core.model import SyncLimits
+from mdcluster.core.rules.geometry import needs_sync
 from tests.scenarios import words
 from tests.scenarios.changes import CREATE_WORDS, Changes
 from tests.scenarios.hosts import Host

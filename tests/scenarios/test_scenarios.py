@@ -51,7 +51,7 @@ def test_what_the_writer_does_by_itself_pushes_nothing_off_the_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Or a late retry, say of a client whose host stood still, would stop the array once more."""
-    monkeypatch.setattr("mdcluster.core.commits.RECENT_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.leader.commits.RECENT_MAX", 4)
     path = tmp_path / "late.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\n"
@@ -66,7 +66,7 @@ def test_marks_leave_room_for_changes_however_long_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Or no failure could be committed any more after an hour."""
-    monkeypatch.setattr("mdcluster.core.commits.OPEN_MAX", 4)
+    monkeypatch.setattr("mdcluster.core.leader.commits.OPEN_MAX", 4)
     path = tmp_path / "silent.txt"
     path.write_text(
         "cluster a b c\narray r0 d1 d2 clean\nkill c\nadvance 310000\n"

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from mdcluster.core.departures import SHUTDOWN_MS
 from mdcluster.core.effects import Effect, PersistEntry, PersistPromise, Send
+from mdcluster.core.local.departures import SHUTDOWN_MS
 from mdcluster.core.messages import ApplyEntry, ProposeReply, ReplicateAck, Report, Vote
 from mdcluster.core.model import (
     CLUSTER_KEY,

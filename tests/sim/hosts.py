@@ -18,7 +18,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mdcluster.core.departures import SHUTDOWN_MS
 from mdcluster.core.effects import (
     NEVER,
     AllowFeeding,
@@ -47,6 +46,7 @@ from mdcluster.core.events import (
     Tick,
 )
 from mdcluster.core.ledger import without_gone
+from mdcluster.core.local.departures import SHUTDOWN_MS
 from mdcluster.core.model import ClusterState, Entry, Life, NodeId, Promise, Stamp
 from mdcluster.core.view import NodeView
 from mdcluster.fence.bytime import by_watchdog

@@ -12,20 +12,24 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from mdcluster.core import arrays, commits, keeper, resync, writer
-from mdcluster.core.announcer import Announcer
-from mdcluster.core.applied import AppliedBy
-from mdcluster.core.commits import Commits
-from mdcluster.core.departures import SHUTDOWN_TIMER, Departures
+from mdcluster.core import writer
 from mdcluster.core.effects import Activate, ShutGate, Stopped, ZeroSlot
 from mdcluster.core.election import Election
-from mdcluster.core.evaluation import Evaluation
 from mdcluster.core.events import Fenced, Held, Sampled, SyncReached
-from mdcluster.core.feeding import Feeding
-from mdcluster.core.geometry import needs_sync
-from mdcluster.core.holds import Holds
-from mdcluster.core.keeper import Keeper
+from mdcluster.core.leader import commits, keeper, resync
+from mdcluster.core.leader.announcer import Announcer
+from mdcluster.core.leader.applied import AppliedBy
+from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.evaluation import Evaluation
+from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.preparing import Preparing
+from mdcluster.core.leader.resync import Pass
+from mdcluster.core.leader.tracks import Commit, Stage, Track
 from mdcluster.core.ledger import is_quorum
+from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
+from mdcluster.core.local.feeding import Feeding
+from mdcluster.core.local.holds import Holds
+from mdcluster.core.local.replica import Replica
 from mdcluster.core.membership import Membership
 from mdcluster.core.messages import Others, Replicate, ReplicateAck
 from mdcluster.core.model import (
@@ -43,11 +47,9 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.preparing import Preparing
-from mdcluster.core.replica import Replica
-from mdcluster.core.resync import Pass
+from mdcluster.core.rules import arrays
+from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from mdcluster.core.tracks import Commit, Stage, Track
 from tests.sim import scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather

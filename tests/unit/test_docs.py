@@ -59,5 +59,5 @@ def test_control_names_every_cause_of_waiting() -> None:
 
 def test_architecture_names_every_file_of_the_core() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8")
-    files = {p.name for p in (ROOT / "mdcluster/core").glob("*.py")} - {"__init__.py"}
+    files = {p.name for p in (ROOT / "mdcluster/core").rglob("*.py")} - {"__init__.py"}
     assert sorted(f for f in files if f"`{f}`" not in text) == []

@@ -22,7 +22,7 @@ from mdcluster.daemon.peers import Peers, cut_off
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.service import Place, Service
 from mdcluster.md.driver import DriverError
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.open import Md
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.mesh import Mesh

@@ -1,4 +1,4 @@
-# bash completion of mdcadm; made from tools/table.py by `make generated`.
+# bash completion of mdcadm; made from tools/cli/table.py by `make generated`.
 _mdcadm() {
   local cur="${COMP_WORDS[COMP_CWORD]}" prev="${COMP_WORDS[COMP_CWORD-1]}" words=""
   if [ "$prev" = "=" ]; then prev="${COMP_WORDS[COMP_CWORD-2]}"; fi

@@ -1,4 +1,4 @@
-# fish completion of mdcadm; made from tools/table.py by `make generated`.
+# fish completion of mdcadm; made from tools/cli/table.py by `make generated`.
 complete -c mdcadm -l create -d 'make a new array'
 complete -c mdcadm -l assemble -d 'start an array that exists'
 complete -c mdcadm -l manage -d 'change the members of an array (implied)'

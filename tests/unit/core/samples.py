@@ -1,6 +1,5 @@
 """Arrays, lives and devices for the tests of the core."""
 
-from mdcluster.core.arrays import Refused, apply_change
 from mdcluster.core.model import (
     ArrayChange,
     ArrayId,
@@ -13,6 +12,7 @@ from mdcluster.core.model import (
     NodeId,
     SyncKind,
 )
+from mdcluster.core.rules.arrays import Refused, apply_change
 
 MIB = 2048
 """Sectors."""

@@ -4,8 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.adoption import EVENTS_MAX, adoption_problem
-from mdcluster.core.arrays import Refused, apply_change
 from mdcluster.core.ledger import gone_at, without_gone
 from mdcluster.core.model import (
     GONE_MAX,
@@ -26,8 +24,10 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
-from mdcluster.core.statecheck import validate
-from mdcluster.core.voters import forget_array
+from mdcluster.core.rules.adoption import EVENTS_MAX, adoption_problem
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.statecheck import validate
+from mdcluster.core.rules.voters import forget_array
 from tests.unit.members import kit
 from tests.unit.members.kit import LIVES, after, creation
 

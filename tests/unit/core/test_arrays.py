@@ -8,14 +8,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.core.arrays import INVALID, Refused, apply_change
-from mdcluster.core.geometry import (
-    array_size_sectors,
-    end_sectors,
-    hold_range,
-    needs_sync,
-    survives_without,
-)
 from mdcluster.core.model import (
     ARRAYS_MAX,
     AddMember,
@@ -50,7 +42,15 @@ from mdcluster.core.model import (
     SyncKind,
     SyncPass,
 )
-from mdcluster.core.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
+from mdcluster.core.rules.arrays import INVALID, Refused, apply_change
+from mdcluster.core.rules.geometry import (
+    array_size_sectors,
+    end_sectors,
+    hold_range,
+    needs_sync,
+    survives_without,
+)
+from mdcluster.core.rules.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
 from tests.unit.core.samples import (
     ARRAY,
     MIB,

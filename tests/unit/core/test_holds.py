@@ -8,7 +8,8 @@ from mdcluster.core.effects import HoldRange
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.env import Env
 from mdcluster.core.events import Held
-from mdcluster.core.holds import FAILURE_PENDING, Holds, announcement
+from mdcluster.core.leader.windows import resume_point
+from mdcluster.core.local.holds import FAILURE_PENDING, Holds, announcement
 from mdcluster.core.messages import Hold, HoldAck, HoldReport
 from mdcluster.core.model import (
     ArrayId,
@@ -19,7 +20,6 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.timing import Timing
-from mdcluster.core.windows import resume_point
 from tests.unit.core.samples import ARRAY, MIB, N1, N2, N3, change, mirror, syncing
 
 

@@ -4,8 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.arrays import apply_change
-from mdcluster.core.geometry import needs_sync
 from mdcluster.core.model import (
     AddMember,
     ArrayState,
@@ -19,7 +17,9 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SyncKind,
 )
-from mdcluster.core.statecheck import validate
+from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.geometry import needs_sync
+from mdcluster.core.rules.statecheck import validate
 from tests.unit.core.samples import ARRAY, MIB, A, B, C, D, change, mirror, new, refusal, syncing
 
 

@@ -4,15 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.arrays import apply_change
-from mdcluster.core.geometry import (
-    SLOT_HEAD_BITS,
-    array_size_sectors,
-    needs_sync,
-    pages_needed,
-    shown_array_sectors,
-    size_limit_sectors,
-)
 from mdcluster.core.model import (
     AddMember,
     ArrayState,
@@ -30,7 +21,16 @@ from mdcluster.core.model import (
     StopArray,
     SyncKind,
 )
-from mdcluster.core.statecheck import validate
+from mdcluster.core.rules.arrays import apply_change
+from mdcluster.core.rules.geometry import (
+    SLOT_HEAD_BITS,
+    array_size_sectors,
+    needs_sync,
+    pages_needed,
+    shown_array_sectors,
+    size_limit_sectors,
+)
+from mdcluster.core.rules.statecheck import validate
 from mdcluster.metadata import bitmap
 from tests.unit.core.samples import (
     ARRAY,

@@ -16,6 +16,8 @@ from mdcluster.core.effects import (
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
+from mdcluster.core.leader.resync import STUCK_RETRY_MS, TRIES_MAX, Pass
+from mdcluster.core.leader.windows import resume_point
 from mdcluster.core.messages import Hold, HoldAck, HoldReport
 from mdcluster.core.model import (
     AddMember,
@@ -32,9 +34,7 @@ from mdcluster.core.model import (
     SyncKind,
     SyncLimits,
 )
-from mdcluster.core.resync import STUCK_RETRY_MS, TRIES_MAX, Pass
 from mdcluster.core.timing import Timing
-from mdcluster.core.windows import resume_point
 from tests.unit.core.samples import (
     ARRAY,
     MIB,

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.core.arrays import Refused, apply_change
 from mdcluster.core.effects import (
     Effect,
     HoldRange,
@@ -25,14 +24,9 @@ from mdcluster.core.effects import (
 from mdcluster.core.effects import Send as SendEffect
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, Held, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.geometry import (
-    array_size_sectors,
-    end_sectors,
-    hold_range,
-    needs_sync,
-    redundant,
-)
-from mdcluster.core.holds import Holds
+from mdcluster.core.leader.resync import Pass
+from mdcluster.core.leader.windows import resume_point
+from mdcluster.core.local.holds import Holds
 from mdcluster.core.messages import Hold, HoldAck
 from mdcluster.core.model import (
     ArrayChange,
@@ -50,9 +44,15 @@ from mdcluster.core.model import (
     SyncKind,
     SyncLimits,
 )
-from mdcluster.core.resync import Pass
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.geometry import (
+    array_size_sectors,
+    end_sectors,
+    hold_range,
+    needs_sync,
+    redundant,
+)
 from mdcluster.core.timing import Timing
-from mdcluster.core.windows import resume_point
 from tests.unit.core.samples import ARRAY, MIB, N1, N2, N3, N4, A, change, mirror, syncing
 
 GRAIN = 128

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader.windows import Pace, adapted, pace_ms, window_end
 from mdcluster.core.model import ArrayState, SyncLimits
 from mdcluster.core.timing import Timing
-from mdcluster.core.windows import Pace, adapted, pace_ms, window_end
 from tests.unit.core.samples import MIB, N1, mirror
 
 

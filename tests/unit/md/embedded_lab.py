@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model import DeviceId
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Freeze, Purpose, Rule
 from tests.unit.md.port_lab import PortLab
 from tests.unit.md.port_suite import (

@@ -874,7 +874,7 @@ class PortSuite:
         assert lab.data_of(device(1)) == data
 
     async def test_more_roles_then_fewer(self, lab: Lab) -> None:
-        """raid1: members close ranks and nothing is lost; see core/reshape.py."""
+        """raid1: members close ranks and nothing is lost; see core/rules/reshape.py."""
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)
         await lab.driver.set_raid_disks(ARRAY, 3)

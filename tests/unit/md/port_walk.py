@@ -11,8 +11,6 @@ from dataclasses import replace
 
 import pytest
 
-from mdcluster.core.arrays import Refused, apply_change
-from mdcluster.core.geometry import needs_sync, redundant
 from mdcluster.core.model import (
     AddMember,
     ArrayChange,
@@ -37,6 +35,8 @@ from mdcluster.core.model import (
     StopArray,
     SyncKind,
 )
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.geometry import needs_sync, redundant
 from mdcluster.md.driver import DriverError
 from mdcluster.md.plan import Step, carry_out, plan
 from mdcluster.md.raid import geometry_of

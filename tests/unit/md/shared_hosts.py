@@ -14,11 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from mdcluster.core import effects as e
-from mdcluster.core.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.env import Env
 from mdcluster.core.events import BitsSet, Held, SlotZeroed, SyncReached, SyncStopped
-from mdcluster.core.geometry import needs_sync
-from mdcluster.core.holds import Holds
+from mdcluster.core.leader.resync import Pass
+from mdcluster.core.leader.windows import resume_point
+from mdcluster.core.local.holds import Holds
+from mdcluster.core.local.pins import must_pin
 from mdcluster.core.messages import Hold, HoldAck
 from mdcluster.core.model import (
     ArrayChange,
@@ -32,12 +33,11 @@ from mdcluster.core.model import (
     SetPaused,
     SyncLimits,
 )
-from mdcluster.core.pins import must_pin
-from mdcluster.core.resync import Pass
+from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
+from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from mdcluster.core.windows import resume_point
 from mdcluster.md.driver import DriverError
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.md.plan import Step, carry_out, plan
 from tests.unit.md.port_suite import ARRAY, BLOCK, SECTOR, until
@@ -189,7 +189,7 @@ class Hosts:
         return True
 
     def _checkpoint(self, change: ArrayChange) -> list[Checkpoint]:
-        """As mdcluster.core.evaluation."""
+        """As mdcluster.core.leader.evaluation."""
         sync, now = self.state.sync, self.writer.now
         if sync is None or not isinstance(change, SetPaused | EndLife):
             return []
@@ -219,7 +219,7 @@ class Hosts:
         await host.driver.pin_reads(ARRAY, must_pin(self.state, frozenset()))
 
     def _everywhere(self) -> None:
-        """As mdcluster.core.keeper."""
+        """As mdcluster.core.leader.keeper."""
         now, others = self.writer.now, set(self.state.running) - {self.writer.life}
         if now is not None:
             for life in sorted(now.others - others):

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.md.embedded_bitmap import PAGE_BYTES, SlotBitmap
+from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.metadata import bitmap as raw
 
 CHUNK = 128

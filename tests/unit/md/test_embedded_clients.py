@@ -6,7 +6,8 @@ from collections.abc import Awaitable
 
 import pytest
 
-from mdcluster.md import embedded_array, member_io
+from mdcluster.md import member_io
+from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Direction, Purpose
 from tests.nbd_client import NbdClient, NbdDisconnectedError
 from tests.unit.md.embedded_lab import EmbeddedLab, reached

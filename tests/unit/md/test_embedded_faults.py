@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model import DeviceId, Member, MemberState, SyncKind
-from mdcluster.md import embedded_array, member_io
+from mdcluster.md import member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Access, Direction, Purpose
 from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, reached
 from tests.unit.md.port_suite import (

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.core import geometry as core
+from mdcluster.core.rules import geometry as core
 from mdcluster.md.raid import Geometry, GeometryError, differing_sectors, geometry_of
 from tests.unit.md.port_suite import array
 

@@ -9,7 +9,7 @@ import pytest
 from mdcluster.core.model import ArrayId, Life, NodeId
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.faults import Direction, Purpose
-from mdcluster.md.nbd_protocol import NbdError
+from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.plan import Start, Stop, carry_out
 from tests.nbd_client import NbdClient, NbdConnectError
 from tests.unit.md.embedded_lab import EmbeddedLab, reached
@@ -170,7 +170,7 @@ async def test_a_stop_waits_for_a_late_write(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """However it ended for the application, and whatever became of the member."""
-    monkeypatch.setattr("mdcluster.md.embedded.TELL_S", 0.0)
+    monkeypatch.setattr("mdcluster.md.embedded.driver.TELL_S", 0.0)
     await lab.start(array())
     freeze = lab.freeze()
     lab.before(device(1), freeze, Direction.WRITE, Purpose.DATA, times=1)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mdcluster.md.embedded_writes import Writes
+from mdcluster.md.embedded.writes import Writes
 
 
 async def test_held_writes_cost_the_others_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

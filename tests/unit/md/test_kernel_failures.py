@@ -15,16 +15,19 @@ from unittest.mock import MagicMock
 import pytest
 
 from mdcluster.core.model import DeviceId, Doubt, MemberState, SyncKind
-from mdcluster.md import kernel_holds, kernel_members, kernel_watch, sysfs
 from mdcluster.md.driver import DriverError, MemberStatus
-from mdcluster.md.kernel_array import KernelArray
-from mdcluster.md.kernel_bits import OwnSlot
-from mdcluster.md.kernel_members import KernelMembers
-from mdcluster.md.kernel_notes import Notes, read_notes
-from mdcluster.md.kernel_state import Attached, status_of
-from mdcluster.md.kernel_sync import KernelSync
-from mdcluster.md.kernel_watch import Watch
-from mdcluster.md.sysfs import MemberDir
+from mdcluster.md.kernel import holds as kernel_holds
+from mdcluster.md.kernel import members as kernel_members
+from mdcluster.md.kernel import sysfs
+from mdcluster.md.kernel import watch as kernel_watch
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.bits import OwnSlot
+from mdcluster.md.kernel.members import KernelMembers
+from mdcluster.md.kernel.notes import Notes, read_notes
+from mdcluster.md.kernel.state import Attached, status_of
+from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.kernel.sysfs import MemberDir
+from mdcluster.md.kernel.watch import Watch
 from tests.unit.md.port_suite import (
     ARRAY,
     CHUNK_SECTORS,

@@ -16,15 +16,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mdcluster.core.model import ARRAYS_MAX, DeviceId
-from mdcluster.md import ioctl, kernel_array, sysfs
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
-from mdcluster.md.kernel import KernelDriver, _Running
-from mdcluster.md.kernel_array import KernelArray
-from mdcluster.md.kernel_holds import KernelHolds, moves
-from mdcluster.md.kernel_members import KernelMembers
-from mdcluster.md.kernel_notes import Notes, read_notes, write_notes
-from mdcluster.md.kernel_sync import KernelSync
-from mdcluster.md.kernel_watch import Watch
+from mdcluster.md.kernel import array as kernel_array
+from mdcluster.md.kernel import ioctl, sysfs
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.driver import KernelDriver, _Running
+from mdcluster.md.kernel.holds import KernelHolds, moves
+from mdcluster.md.kernel.members import KernelMembers
+from mdcluster.md.kernel.notes import Notes, read_notes, write_notes
+from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.kernel.watch import Watch
 from mdcluster.workers import AccessLateError
 from tests.unit.md.port_suite import ARRAY, SIZE_SECTORS, array, until
 

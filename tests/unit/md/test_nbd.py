@@ -17,9 +17,8 @@ from pathlib import Path
 import pytest
 
 from mdcluster.errors import MdclusterError
-from mdcluster.md import nbd_protocol as proto
-from mdcluster.md.nbd import NbdLimits, NbdServer, NbdServerError
-from mdcluster.md.nbd_protocol import (
+from mdcluster.md.nbd import protocol as proto
+from mdcluster.md.nbd.protocol import (
     Command,
     CommandFlag,
     ExportFlag,
@@ -30,6 +29,7 @@ from mdcluster.md.nbd_protocol import (
     OptionReply,
     Request,
 )
+from mdcluster.md.nbd.server import NbdLimits, NbdServer, NbdServerError
 from tests.nbd_client import (
     NbdClient,
     NbdConnectError,

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.md import nbd_protocol as proto
-from mdcluster.md.nbd_protocol import Command, CommandFlag, NbdProtocolError, Reply, Request
+from mdcluster.md.nbd import protocol as proto
+from mdcluster.md.nbd.protocol import Command, CommandFlag, NbdProtocolError, Reply, Request
 
 U16 = st.integers(0, (1 << 16) - 1)
 U32 = st.integers(0, (1 << 32) - 1)

@@ -19,7 +19,7 @@ from mdcluster.core.model import (
     SetRaidDisks,
     Slot,
 )
-from mdcluster.core.reshape import set_raid_disks, settle_size
+from mdcluster.core.rules.reshape import set_raid_disks, settle_size
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver, MemberStatus
 from mdcluster.md.plan import (
     Add,

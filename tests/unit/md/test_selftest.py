@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from mdcluster.md import selftest
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import selftest
+from mdcluster.md.kernel.selftest import Outcome, as_json, passed
+from mdcluster.md.kernel.selftest_bench import Fault, trial_state
 from mdcluster.md.raid import geometry_of
-from mdcluster.md.selftest import Outcome, as_json, passed
-from mdcluster.md.selftest_bench import Fault, trial_state
 
 GOOD = Outcome("holds hold", True, "12 ms")
 BAD = Outcome("frozen stays frozen", False, "md has begun a resync")

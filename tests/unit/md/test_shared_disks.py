@@ -13,8 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.arrays import Refused, apply_change
-from mdcluster.core.geometry import needs_sync, survives_without
 from mdcluster.core.model import (
     AddMember,
     ArrayChange,
@@ -30,6 +28,8 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.geometry import needs_sync, survives_without
 from mdcluster.md import member_io
 from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import Direction, Purpose

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.md.sysfs import (
+from mdcluster.md.kernel.sysfs import (
     ArrayDir,
     AttributeFault,
     MemberDir,

@@ -10,7 +10,6 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.arrays import Refused, apply_change
 from mdcluster.core.model import (
     CLUSTER_KEY,
     ArrayChange,
@@ -26,6 +25,7 @@ from mdcluster.core.model import (
     Stamp,
     Voter,
 )
+from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.timing import Timing
 from mdcluster.gate import Gate
 from mdcluster.members import Members

@@ -11,7 +11,6 @@ from uuid import UUID
 
 import pytest
 
-from mdcluster.core.arrays import apply_change
 from mdcluster.core.model import (
     ZERO,
     AddMember,
@@ -31,6 +30,7 @@ from mdcluster.core.model import (
     StopArray,
     SyncKind,
 )
+from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members import MembersError, area
 from mdcluster.members.area import ENTRY_CODEC, payload_of
 from mdcluster.members.look import Hold, look

@@ -21,7 +21,8 @@ from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES, Nonce, encode_nonce
 from mdcluster.metadata import layout, rings, scan
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.errors import DamagedError, Where
-from mdcluster.tools import inspect_payload, mdcinspect
+from mdcluster.tools import mdcinspect
+from mdcluster.tools.inspection import payload as inspect_payload
 from tests.plain import plain_array
 from tests.unit.metadata.images import Images, record, write_images
 from tests.unit.tools.committed import Committed, committed

@@ -20,7 +20,6 @@ from mdcluster.control.verbs import (
     ReplaceArgs,
     StopArgs,
 )
-from mdcluster.core.arrays import Refused, apply_change
 from mdcluster.core.model import (
     AddMember,
     ArrayId,
@@ -43,6 +42,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
+from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.look import Look
 from mdcluster.members.slots import area_layout

@@ -16,9 +16,9 @@ from mdcluster.core.model import ArrayId, ArrayState, DeviceId, FailMember, Memb
 from mdcluster.core.waits import Cause
 from mdcluster.gate import Gate
 from mdcluster.md.driver import DriverError
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Direction, Faults, Purpose
-from mdcluster.md.nbd_protocol import NbdError
+from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.open import Md, kernel_boot_id, open_md
 from mdcluster.runtime.local import LocalArrays
 from tests.nbd_client import NbdClient

@@ -26,9 +26,9 @@ from mdcluster.core.node import Node
 from mdcluster.core.timing import Timing
 from mdcluster.fence.chain import FenceChain
 from mdcluster.gate import Gate, boottime_ms
-from mdcluster.md.embedded import EmbeddedDriver
+from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Direction, Faults, Purpose
-from mdcluster.md.nbd_protocol import NbdError
+from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.members import Members
 from mdcluster.runtime.executor import Executor
 from mdcluster.runtime.local import LocalArrays

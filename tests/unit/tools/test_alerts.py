@@ -14,7 +14,7 @@ from mdcluster.control.arrays import (
 )
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.tools import mdadmconf
-from mdcluster.tools.alerts import (
+from mdcluster.tools.live.alerts import (
     DAEMON_LOST_MS,
     HELD_MAX,
     NO_WRITER_MS,

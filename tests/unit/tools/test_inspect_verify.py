@@ -15,7 +15,8 @@ from mdcluster.core.model import Entry
 from mdcluster.members.area import ENTRY_CODEC
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.cluster_area import Header, NodeEntry, encode_header
-from mdcluster.tools import inspect_verify, mdcinspect
+from mdcluster.tools import mdcinspect
+from mdcluster.tools.inspection import verify as inspect_verify
 from tests.plain import BITMAP_AT_SECTORS, patch, plain_array, write_bitmap, write_log
 from tests.unit.tools.committed import Committed, committed
 

@@ -13,9 +13,10 @@ import pytest
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import WhyData
 from mdcluster.texts import utc
-from mdcluster.tools import mdcadm, stream
-from mdcluster.tools.alerts import Alert
-from mdcluster.tools.messenger import as_dict
+from mdcluster.tools import mdcadm
+from mdcluster.tools.live import stream
+from mdcluster.tools.live.alerts import Alert
+from mdcluster.tools.live.messenger import as_dict
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS
 from tests.unit.tools import schemas

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mdcluster.control import mdstat
 from mdcluster.control.arrays import (
     ArrayDetail,
     ArrayWord,
@@ -18,7 +19,7 @@ from mdcluster.control.arrays import (
     Waiting,
 )
 from mdcluster.control.status import LinkInfo, WhyData
-from mdcluster.tools import cluster, detail, mdstat
+from mdcluster.tools import cluster, detail
 from mdcluster.tools.output import Output, duration, one_line
 from tests.unit.control.samples import DETAIL, MDSTAT, STATUS, SYNC
 

@@ -14,8 +14,9 @@ import pytest
 from mdcluster.control.kinds import KINDS
 from mdcluster.control.protocol import EventLine
 from mdcluster.runtime import observe
-from mdcluster.tools import events, mdcadm, stream
-from mdcluster.tools.values import UsageError
+from mdcluster.tools import mdcadm
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.live import events, stream
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import ARRAYS, DETAIL
 
@@ -124,7 +125,7 @@ def test_it_is_given_up_in_the_end_and_waits_longer_each_time(
             one.step(1)
     while one.up:
         one.step(1)
-    monkeypatch.setattr("mdcluster.tools.stream.select.select", select)
+    monkeypatch.setattr("mdcluster.tools.live.stream.select.select", select)
     with pytest.raises(Exception, match="no daemon for 600 s"):
         while True:
             one.step(1000)

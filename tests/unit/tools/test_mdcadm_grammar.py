@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mdcluster.tools import grammar, values
 from mdcluster.tools.actions import create_args, grow_args
-from mdcluster.tools.checks import check
-from mdcluster.tools.command import Command, Plea, Step
-from mdcluster.tools.options import Kind, Mode, Standing
-from mdcluster.tools.table import OPTIONS, SYNONYMS, by_letter
-from mdcluster.tools.values import UsageError
+from mdcluster.tools.cli import grammar, values
+from mdcluster.tools.cli.checks import check
+from mdcluster.tools.cli.command import Command, Plea, Step
+from mdcluster.tools.cli.options import Kind, Mode, Standing
+from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, by_letter
+from mdcluster.tools.cli.values import UsageError
 
 UUID = "8a2d4b1c:0f3e4a5b:9c6d7e8f:90a1b2c3"
 CANONICAL = "8a2d4b1c-0f3e-4a5b-9c6d-7e8f90a1b2c3"

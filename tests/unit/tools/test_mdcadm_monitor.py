@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from mdcluster.tools import mdcadm, messenger
-from mdcluster.tools.alerts import Alert
+from mdcluster.tools import mdcadm
+from mdcluster.tools.live import messenger
+from mdcluster.tools.live.alerts import Alert
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import MDSTAT, STATUS
 
@@ -74,7 +75,7 @@ def test_mail(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
     kept = tmp_path / "mail"
     sendmail = script(tmp_path / "sendmail", f"cat >> {kept}")
     ways = messenger.Ways(mail="root", sendmail=(str(sendmail), "-t"))
-    monkeypatch.setattr("mdcluster.tools.monitor.Ways", lambda *a: ways)
+    monkeypatch.setattr("mdcluster.tools.live.monitor.Ways", lambda *a: ways)
     assert call(path, "--monitor", "--oneshot", "data", "-m", "root") == 0
     head, _, body = kept.read_text().partition("\n\n")
     assert head.splitlines() == [

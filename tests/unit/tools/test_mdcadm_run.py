@@ -19,10 +19,11 @@ from mdcluster.control.server import ReplySink
 from mdcluster.control.shape import plain
 from mdcluster.control.status import WhyData
 from mdcluster.errors import IF_OVERWRITTEN
-from mdcluster.tools import grammar, mdcadm, progress
-from mdcluster.tools.checks import check
-from mdcluster.tools.command import Command
-from mdcluster.tools.options import Mode
+from mdcluster.tools import mdcadm, progress
+from mdcluster.tools.cli import grammar
+from mdcluster.tools.cli.checks import check
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.output import Output
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS, SYNC

@@ -18,9 +18,17 @@ from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, Quorum
-from mdcluster.tools import watch
-from mdcluster.tools.screen import Screen
-from mdcluster.tools.watch_view import Scene, allot, cut, event_text, progress, snapshot, window
+from mdcluster.tools.live import watch
+from mdcluster.tools.live.screen import Screen
+from mdcluster.tools.live.watch_view import (
+    Scene,
+    allot,
+    cut,
+    event_text,
+    progress,
+    snapshot,
+    window,
+)
 from tests.terminal import Terminal
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import ARRAYS, MDSTAT, STATUS, SYNC

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from mdcluster.control.arrays import ArrayWord, SyncState
-from mdcluster.tools.mdstat import mdstat
+from mdcluster.control.mdstat import mdstat
 from tests.unit.control.samples import MDSTAT
 
 HEAD = "Personalities : [raid6] [raid5] [raid4] [raid1] "

@@ -13,10 +13,11 @@ import pytest
 
 from mdcluster.config import settings
 from mdcluster.config.clusterips import parse_cluster_file
-from mdcluster.tools import grammar, pages
-from mdcluster.tools.command import Command
-from mdcluster.tools.options import Kind
-from mdcluster.tools.table import OPTIONS
+from mdcluster.tools import pages
+from mdcluster.tools.cli import grammar
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.options import Kind
+from mdcluster.tools.cli.table import OPTIONS
 
 ROOT = Path(__file__).parents[3]
 FILES = pages.files()

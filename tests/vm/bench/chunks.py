@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from mdcluster.metadata.scan import scan
-from mdcluster.tools import inspect_bitmaps
+from mdcluster.tools.inspection import bitmaps as inspect_bitmaps
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import ARRAY, MEMBERS, QUICK, BenchCluster, Ears, Run, ask, cluster
 from tests.vm.bench.rounds import Round, numbers, typical

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from mdcluster.core.model import ArrayId
 from mdcluster.daemon import main
-from mdcluster.md.kernel import KernelDriver
+from mdcluster.md.kernel.driver import KernelDriver
 
 NO_HOLDS = Path("/run/lab/no-holds")
 _HOLD = KernelDriver.hold

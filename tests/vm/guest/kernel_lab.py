@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from mdcluster.core.model import DeviceId
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel import KernelDriver
+from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.metadata.slot import bits_of
 from tests.unit.md.port_lab import PortLab
 from tests.unit.md.port_suite import (

@@ -13,8 +13,8 @@ import pytest
 
 from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
-from mdcluster.md.kernel_state import kernel_version
-from mdcluster.md.selftest_bench import BLOCK, write
+from mdcluster.md.kernel.selftest_bench import BLOCK, write
+from mdcluster.md.kernel.state import kernel_version
 from mdcluster.workers import AccessLateError
 from tests.unit.md.port_suite import (
     ARRAY,

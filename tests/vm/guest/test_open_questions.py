@@ -14,13 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.md.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
-from mdcluster.md.kernel_array import KernelArray
-from mdcluster.md.kernel_holds import READ_ERRORS_MAX
-from mdcluster.md.kernel_state import kernel_version
-from mdcluster.md.kernel_watch import Watch
-from mdcluster.md.selftest import Bench, start, stop
-from mdcluster.md.selftest_bench import (
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.holds import READ_ERRORS_MAX
+from mdcluster.md.kernel.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
+from mdcluster.md.kernel.selftest import Bench, start, stop
+from mdcluster.md.kernel.selftest_bench import (
     BLOCK,
     DATA_OFFSET_SECTORS,
     SECTOR,
@@ -32,6 +30,8 @@ from mdcluster.md.selftest_bench import (
     tool,
     write,
 )
+from mdcluster.md.kernel.state import kernel_version
+from mdcluster.md.kernel.watch import Watch
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.slot import bits_of
 

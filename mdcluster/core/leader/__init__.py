@@ -1,0 +1,1 @@
+"""The parts of the core that run on the writer only."""

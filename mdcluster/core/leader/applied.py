@@ -1,0 +1,126 @@
+"""Who has applied which commit, as the writer knows it, and who is late with it.
+
+Rules of this file:
+
+* a life is late that has not applied the oldest open commit within its deadline, counted from when
+  another one had: what nobody can apply is nobody's fault (docs/adr/0014); who does not run the
+  array proves nothing, for it has nothing to do;
+* who says that it is at it has longer: a disk that dies may keep md waiting for minutes, and that
+  of all nodes at the same time (docs/adr/0015);
+* a daemon that has started again has its deadline anew.
+"""
+
+from collections.abc import Iterable
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.tracks import Commit, Track
+from mdcluster.core.membership import Membership
+from mdcluster.core.messages import ApplyAck, Others
+from mdcluster.core.model import ZERO, ArrayState, Life, NodeId
+from mdcluster.core.waits import Cause, Wait
+
+AT_IT_MAX_MS = 600_000
+"""How long a life may be at one commit: its driver says before that that it cannot do it."""
+
+
+class AppliedBy:
+    """What the nodes have said of the commits of this term."""
+
+    def __init__(self, env: Env, membership: Membership) -> None:
+        self._env = env
+        self._membership = membership
+        self._restarted_ms: dict[Life, int] = {}
+
+    def end_term(self) -> None:
+        self._restarted_ms = {}
+
+    def told(self, track: Track, sender: Life, msg: ApplyAck) -> None:
+        """A life says how far it is."""
+        if msg.stamp > track.applied_by.get(sender, ZERO):
+            track.applied_by[sender] = msg.stamp
+            runners = _runners(track)
+            proves = sender in runners or not runners
+            for commit in track.open:
+                if proves and commit.applied_ms is None and msg.stamp >= commit.entry.stamp:
+                    commit.applied_ms = self._env.now_ms
+        if track.committed is not None and track.committed.stamp == msg.stamp:
+            track.held_by.add(sender.node)
+        if msg.problem:
+            track.problems[sender] = msg.problem
+        elif msg.under_way == ZERO:
+            track.problems.pop(sender, None)
+        elif sender not in track.problems and not self._membership.is_condemned(sender):
+            track.at_it_ms[sender] = self._env.now_ms  # else it tries again what it could not do
+            track.under_way[sender] = msg.under_way
+
+    def restarted(self, life: Life, tracks: Iterable[Track]) -> None:
+        """Its daemon is another one: what the former one had applied is not known to it."""
+        self._restarted_ms[life] = self._env.now_ms
+        for track in tracks:
+            track.applied_by.pop(life, None)
+            track.problems.pop(life, None)
+
+    def missing(self, track: Track, commit: Commit) -> list[Life]:
+        """The listed lives that have neither applied this commit nor been fenced."""
+        return sorted(
+            life
+            for life in commit.must
+            if life not in self._membership.fenced
+            and track.applied_by.get(life, ZERO) < commit.entry.stamp
+        )
+
+    def others(self, track: Track, node: NodeId) -> Others:
+        """How far all but this node are with what is open."""
+        behind = {life for commit in track.open for life in self.missing(track, commit)}
+        others = [life for life in behind if life.node != node]
+        newest = track.committed.stamp if track.committed else ZERO
+        if any(track.under_way.get(life, ZERO) < newest for life in others):
+            return Others.BEHIND
+        return Others.AT_IT if others else Others.DONE
+
+    def is_late(self, track: Track, life: Life) -> bool:
+        """Whether it has not applied the oldest open commit within its deadline."""
+        if not track.open or life not in self.missing(track, track.open[0]):
+            return False
+        first_ms = track.open[0].applied_ms
+        if first_ms is None:
+            return False
+        now_ms, since_ms = self._env.now_ms, max(first_ms, self._restarted_ms.get(life, 0))
+        heard_ms = min(track.at_it_ms.get(life, 0), since_ms + AT_IT_MAX_MS)
+        return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
+
+    def why_late(self, track: Track) -> str:
+        """For whoever asked for a change that nodes are late with; '' while none is."""
+        missing = self.missing(track, track.open[0]) if track.open else []
+        late = [life for life in missing if self.is_late(track, life)]
+        if not late:
+            return ""
+        told = "; ".join(self._waits_for(track, life, "").text for life in late)
+        ends = f"it goes on when that is done, or the node is fenced: see --why on {self._env.name}"
+        return f"{told}; {ends}"
+
+    def waits(self, track: Track, commit: Commit) -> list[Wait]:
+        """For people: one for each life that has not applied this commit."""
+        waits = []
+        for life in self.missing(track, commit):
+            may_end = commit.applied_ms is not None or life in self._membership.fencing
+            ends = "it has applied it" + ", or is fenced" * may_end
+            waits.append(self._waits_for(track, life, ends))
+        return waits
+
+    def _waits_for(self, track: Track, life: Life, ends: str) -> Wait:
+        name = self._env.name_of(life.node)
+        why = track.problems.get(life) or "has not applied the change"
+        if trouble := self._membership.trouble_of(life.node):
+            why = f"has not stored the change: {trouble}"
+        heard_ms = track.at_it_ms.get(life)
+        lately_ms = self._env.now_ms - self._env.timing.apply_deadline_ms
+        if heard_ms is not None and heard_ms > lately_ms:
+            why = "is still at the change: a disk that does not answer may keep its md waiting"
+        return Wait(track.key, Cause.APPLY, f"{name} {why}", (name,), ends)
+
+
+def _runners(track: Track) -> tuple[Life, ...]:
+    """The lives that run the array by its newest commit."""
+    newest = track.committed.state if track.committed else None
+    return newest.running if isinstance(newest, ArrayState) else ()

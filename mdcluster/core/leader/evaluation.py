@@ -1,0 +1,290 @@
+"""What a proposal would lead to, or why it is refused: asked by the pipelines, and by dry runs.
+
+Nothing is changed here. A change of an array is applied by arrays.py; what hangs on more than the
+array (voters, fenced lives, other arrays, how far a pass has come, who lags behind) is added here.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.tracks import Ask, Commit, Stage, Track
+from mdcluster.core.ledger import Ledger, gone_at, is_quorum, last_serial
+from mdcluster.core.membership import Membership
+from mdcluster.core.model import (
+    CLUSTER_KEY,
+    ZERO,
+    AddVoter,
+    AdoptArray,
+    ArrayChange,
+    ArrayState,
+    BeginSync,
+    BindVoter,
+    Change,
+    Checkpoint,
+    ClusterState,
+    DeviceId,
+    EndLife,
+    EraseDevice,
+    ForgetArray,
+    HandOver,
+    Life,
+    RemoveMember,
+    RemoveVoter,
+    Reshape,
+    SetPaused,
+    SetReadonly,
+    SetSize,
+    Stamp,
+    StartArray,
+)
+from mdcluster.core.rules.adoption import EVENTS_MAX
+from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
+from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.voters import change_voters, forget_array
+
+
+class Evaluation:
+    """Of the writer; tracks: of all entries, as they are now."""
+
+    def __init__(
+        self,
+        env: Env,
+        ledger: Ledger,
+        membership: Membership,
+        *,
+        tracks: Callable[[], Mapping[str, Track]],
+        missing: Callable[[Track, Commit], list[Life]],
+        progress: Callable[[ArrayState], Checkpoint | None],
+    ) -> None:
+        self._env = env
+        self._ledger = ledger
+        self._membership = membership
+        self._tracks = tracks
+        self._missing = missing
+        self._progress = progress
+
+    def evaluate(
+        self, track: Track, ask: Ask, runners: tuple[Life, ...], first: Iterable[Change] = ()
+    ) -> ArrayState | ClusterState | Refused:
+        """The state this proposal would lead to now. first: changes that go before it."""
+        state = state_of(track)
+        change = ask.change
+        if isinstance(change, AdoptArray):
+            serial = last_serial(self._ledger.cluster, change.array)
+            change = replace(change, state=replace(change.state, last_serial=serial))
+        if isinstance(change, AddVoter | RemoveVoter | BindVoter):
+            assert isinstance(state, ClusterState)
+            return change_voters(state, change)
+        if isinstance(change, ForgetArray):
+            assert isinstance(state, ClusterState)
+            return self._forget(state, change)
+        if isinstance(change, HandOver):
+            assert state is not None
+            return self._hand_over_refusal(change) or state
+        if isinstance(change, EraseDevice):
+            assert state is not None
+            return self._erase_refusal(change, tuple(first)) or state
+        if isinstance(state, ClusterState):
+            return Refused(f"{track.key} is no array")
+        if state is not None and self._is_going(track):
+            return Refused(f"{state.name} is just being forgotten")
+        others, projected = self.others(track.key), self._ledger.projected_at(track.key)
+        before = (step for step in first if isinstance(step, ArrayChange))
+        endings = self._endings(state)
+        for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
+            result = apply_change(state, step, others=others, projected=projected)
+            if isinstance(result, Refused):
+                return result
+            state = result
+        return apply_change(
+            state, change, others=others, runners=runners, force=ask.force, projected=projected
+        )
+
+    def refusal(self, track: Track, ask: Ask) -> str:
+        result = self.evaluate(track, ask, ())
+        return result.why if isinstance(result, Refused) else ""
+
+    def others(self, key: str) -> tuple[ArrayState, ...]:
+        """All other arrays, also those on their way to be committed."""
+        states = []
+        for track in self._tracks().values():
+            entry = track.entry or track.committed
+            if track.key != key and entry and isinstance(entry.state, ArrayState):
+                states.append(entry.state)
+        return tuple(states)
+
+    def too_early(self, track: Track, change: Change) -> str:
+        """A change of the shape starts from a state that every node has: see reshape.py.
+
+        And a device is erased when no node can still use it as the member that it was.
+        """
+        about: Track | None = track
+        if isinstance(change, EraseDevice):
+            about = self._tracks().get(change.array)
+            early = about is not None and self._may_use(about, change.device)
+        else:
+            early = isinstance(change, Reshape) and not all(c.is_mark for c in track.open)
+        if not early or about is None or about.committed is None:
+            return ""
+        name = about.committed.state.name
+        return f"{name}: waits until every node has applied the change before"
+
+    def _may_use(self, track: Track, device: DeviceId) -> bool:
+        return any(
+            self._missing(track, commit)
+            for commit in track.open
+            if commit.removed is None or device in commit.removed
+        )
+
+    def unsettled(self, track: Track, change: Change) -> str:
+        """Why it has to be asked for again ('' if it can be done, or refused, by now)."""
+        state = state_of(track)
+        if isinstance(state, ClusterState):
+            return self._not_held(state, change)
+        return (
+            self._unheard(state, change)
+            or _between_sizes(state, change)
+            or _among_bits(state, change)
+        )
+
+    def _unheard(self, state: ArrayState | None, change: Change) -> str:
+        """Why nobody knows yet if the array that is to be started runs."""
+        if not (isinstance(change, StartArray) and state is not None and state.running):
+            return ""
+        if any(self._membership.answered(life) for life in state.running):
+            return ""
+        names = sorted({self._env.name_of(life.node) for life in state.running})
+        return (
+            f"{state.name}: listed as running on {', '.join(names)}, of whom nobody has answered "
+            "yet; it goes on when one of them does, or all are fenced"
+        )
+
+    def term_needed(self, change: Change) -> int:
+        """The term that this writer has to stand down with, or 0.
+
+        If an array is adopted whose events its own stamps would not exceed: the next is above.
+        """
+        if not isinstance(change, AdoptArray) or change.array in self._tracks():
+            return 0
+        if self._ledger.stamp(change.array).next(self._ledger.term).events > change.events:
+            return 0
+        if change.events >= EVENTS_MAX:
+            return 0  # refused as implausible
+        return max(change.events >> 32, self._ledger.term)
+
+    def _forget(self, state: ClusterState, change: ForgetArray) -> ClusterState | Refused:
+        """One that is given up is forgotten up to its latest commit."""
+        given_up = change.stamp == ZERO
+        track = self._tracks().get(change.array)
+        entry = track.committed if track and given_up else None
+        if entry is not None and isinstance(entry.state, ArrayState):
+            change = replace(change, stamp=entry.stamp, serial=entry.state.last_serial)
+        if self.may_forget(change):
+            return forget_array(state, change)
+        name = entry.state.name if entry else f"array {change.array}"
+        return Refused(f"{name} is in use, or on its way: --stop it first") if given_up else state
+
+    def _is_going(self, track: Track) -> bool:
+        """Whether the commit that forgets the array is under way: nothing begins in it any more."""
+        cluster = self._tracks().get(CLUSTER_KEY)
+        entry = cluster.entry if cluster else None
+        if entry is None or track.committed is None or not isinstance(entry.state, ClusterState):
+            return False
+        return gone_at(entry.state, track.key) >= track.committed.stamp
+
+    def may_forget(self, change: ForgetArray) -> bool:
+        """Whether nobody needs this array, and nobody lags behind: every member is plain, if it is
+        released (but for lost ones), or nobody runs it, if it is given up."""
+        track = self._tracks().get(change.array)
+        entry = track.committed if track else None
+        return (
+            track is not None
+            and entry is not None
+            and entry.stamp == change.stamp
+            and isinstance(entry.state, ArrayState)
+            and (track.stage is Stage.IDLE or (change.lost and track.stage is Stage.PROJECTING))
+            and (self._is_left(entry.state, entry.stamp) or (change.lost and entry.state.released))
+            and not any(self._missing(track, commit) for commit in track.open)
+        )
+
+    def _is_left(self, state: ArrayState, stamp: Stamp) -> bool:
+        if state.released:
+            return self._ledger.projected_at(state.uuid) >= stamp
+        return not (state.active or state.running)
+
+    def _not_held(self, state: ClusterState, change: Change) -> str:
+        """The voters change only when a quorum of the new ones has stored whatever was committed.
+
+        Quorums of two sets in a row meet, those of the next but one need not: without this an
+        entry could be lost that only some of the first set have (docs/adr/0008).
+        """
+        if not isinstance(change, AddVoter | RemoveVoter | BindVoter):
+            return ""
+        voters = change_voters(state, change)
+        if isinstance(voters, Refused) or voters == state:
+            return ""
+        for track in self._tracks().values():
+            if track.key == CLUSTER_KEY or track.committed is None:
+                continue
+            if not is_quorum(voters, track.held_by, self._env.names):
+                return (
+                    "the voters change as soon as enough of the new ones have stored what was "
+                    f"committed of {track.committed.state.name}"
+                )
+        return ""
+
+    def _endings(self, state: ArrayState | None) -> list[EndLife]:
+        """The lives that were fenced end in the very next commit: none may leave in order."""
+        running = state.running if state is not None else ()
+        return [EndLife(state.uuid, x) for x in running if x in self._membership.fenced and state]
+
+    def _checkpoints(
+        self, state: ArrayState | None, changes: Iterable[Change]
+    ) -> tuple[Checkpoint, ...]:
+        """How far a pass has come that these changes may end: it goes on from there later."""
+        ends = any(isinstance(x, SetPaused | SetReadonly | EndLife) for x in changes)
+        found = self._progress(state) if state is not None and ends else None
+        return (found,) if found is not None else ()
+
+    def _hand_over_refusal(self, change: HandOver) -> Refused | None:
+        name = self._env.name_of(change.target)
+        if self._ledger.cluster.voter(change.target) is None:
+            return Refused(f"cannot hand over to {name}: it is not a voter")
+        if not self._membership.alive(change.target):
+            return Refused(f"cannot hand over to {name}: it does not answer")
+        return None
+
+    def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refused | None:
+        """first: they may take the device out of its array, or have that forgotten."""
+        if any(isinstance(c, RemoveMember) and c.device == change.device for c in first):
+            return None
+        forgotten = {c.array for c in first if isinstance(c, ForgetArray)}
+        tracks = (t for t in self._tracks().values() if t.key not in forgotten)
+        entries = (e for t in tracks for e in (t.committed, t.entry) if e is not None)
+        states = [e.state for e in entries if isinstance(e.state, ArrayState)]
+        problem = erase_problem(change.device, change.path, states)
+        return Refused(problem) if problem else None
+
+
+def _between_sizes(state: ArrayState | None, change: Change) -> str:
+    """Two sizes at once are as many as an array can have, and only while it is written."""
+    if state is None or state.former_sectors is None:
+        return ""
+    shuts = isinstance(change, SetReadonly) and change.on
+    if not (shuts or isinstance(change, SetSize | BeginSync)):
+        return ""
+    return f"{state.name}: waits until every node has its new size"
+
+
+def _among_bits(state: ArrayState | None, change: Change) -> str:
+    """What dead nodes left behind is resynced before an array is still: see arrays.py."""
+    stills = isinstance(change, SetPaused | SetReadonly) and change.on
+    if not stills or state is None or not has_bits_of_others(state):
+        return ""
+    return f"{state.name}: waits until the bits that dead nodes left behind are resynced"
+
+
+def state_of(track: Track) -> ArrayState | ClusterState | None:
+    """As it is committed."""
+    return track.committed.state if track.committed else None

@@ -1,0 +1,1 @@
+"""Pure functions: a state and a change give a new state, or a refusal."""

@@ -1,0 +1,563 @@
+"""The state of an array under changes: change -> new state, or why not. Pure.
+
+Rules of this file:
+
+* A change is applied whole or refused whole; the same change again does no harm: what is
+  already so returns the very same state.
+* The last copy in sync of any data never goes.
+* A spare takes a vacant role at once, as RECOVERING, in the change that made it vacant, or
+  that ends the BITMAP pass it had to wait for.
+* No member starts RECOVERING during a BITMAP pass, which is short: bits of dead lives may then
+  stand in the writer's slot alone, and md clears that where it recovers a member. For the same
+  reason it is completed before an array is still: nobody would know of them afterwards.
+* An array that is paused or read-only is still: what runs ends where it is, nothing begins, and
+  spares wait. A checkpoint stays on record (`resync_sectors`, `recovery_sectors`, dirty slots), so
+  that what is due begins there when it is still no more. Stopped, an array is read-only no longer.
+* `Member.by_bitmap` of a FAULTY member says that the bitmaps still tell all it has missed, so
+  that it may be re-added by them, also once it was removed (`removed`, the latest of them). That
+  ends as soon as every role has a member again, be it one
+  that recovers (md then clears bits: drivers/md/raid1.c, R1BIO_Degraded); for raid10, which must
+  know the role the member had, also as soon as a second role is not in sync. And it ends when a
+  life ends other than in order with one copy in sync of some data: where that gave errors, the
+  faulty member may have got a write whose bit the copy has not. For the same reason a member that
+  fails while it recovers comes back by a full recovery. The bitmaps tell nothing of what was
+  written before it failed: `Member.left_at` is by what an old copy of it is known. A slot of a life
+  that stopped in order is kept, as dirty, while a member depends on its bits; it then belongs to
+  a life of its own name, which never runs again.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from mdcluster.core.model import (
+    MEMBERS_MAX,
+    NODES_MAX,
+    ZERO,
+    AddMember,
+    AdoptArray,
+    ArrayChange,
+    ArrayState,
+    BeginSync,
+    Checkpoint,
+    CreateArray,
+    DeviceId,
+    EndLife,
+    EndSync,
+    FailMember,
+    JoinRunner,
+    LeaveRunner,
+    Life,
+    MarkMembers,
+    Member,
+    MemberState,
+    ReAddMember,
+    ReleaseArray,
+    RemoveMember,
+    ReplaceMember,
+    SetPaused,
+    SetRaidDisks,
+    SetReadonly,
+    SetSize,
+    SettleSize,
+    Slot,
+    Stamp,
+    StartArray,
+    StopArray,
+    StopLooking,
+    SyncKind,
+)
+from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
+from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
+from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
+from mdcluster.core.rules.passes import (
+    begin_pass,
+    end_pass,
+    end_vain_pass,
+    note_checkpoint,
+    recover_again,
+    stop_looking,
+    without_looking,
+)
+from mdcluster.core.rules.replacement import inherit, replacement_for
+from mdcluster.core.rules.reshape import set_raid_disks, set_size, settle_size
+from mdcluster.core.rules.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """A change that cannot be made; the sentence names array and device, and what to do."""
+
+    why: str
+
+
+INVALID = "refused, for it would leave a state that cannot be (please report this)"
+"""Rather than end the writer, and the next one, by whoever asks: no change is to come this far."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Context:
+    others: tuple[ArrayState, ...]
+    runners: tuple[Life, ...]
+    force: bool
+    projected: Stamp
+
+
+def apply_change(
+    state: ArrayState | None,
+    change: ArrayChange,
+    *,
+    others: Iterable[ArrayState],
+    runners: tuple[Life, ...] = (),
+    force: bool = False,
+    projected: Stamp = ZERO,
+    now_s: int = 0,
+) -> ArrayState | Refused:
+    """The state after the change, the same object if it changes nothing, or a refusal.
+
+    others: all other arrays of the cluster (names and devices are unique over them).
+    runners: the lives that have prepared (CreateArray, StartArray): they run it from now on.
+    projected: every good member shows a commit at least this new.
+    now_s: seconds since the epoch, for `updated_s`.
+    """
+    context = _Context(tuple(others), runners, force, projected)
+    result: ArrayState | str
+    if isinstance(change, CreateArray):
+        result = _create(state, change, context)
+    elif isinstance(change, AdoptArray):
+        result = _adopt(state, change, context)
+    elif state is None:
+        result = f"there is no array with UUID {change.array} in this cluster"
+    elif why := release_refusal(state, change) or _still_refusal(state, change):
+        result = why
+    else:
+        result = _HANDLERS[type(change)](state, change, context)
+    if isinstance(result, str):
+        return Refused(result)
+    if result is state:
+        return state
+    result = _settle(result)
+    if problems := validate(result):
+        return Refused(f"{result.name}: {INVALID}: {'; '.join(problems)}")
+    return replace(result, updated_s=now_s) if now_s else result
+
+
+# --- create, start, stop ---------------------------------------------------------------------
+
+
+def _create(state: ArrayState | None, change: CreateArray, context: _Context) -> ArrayState | str:
+    if state is not None:
+        return f"cannot create {change.name!r}: UUID {change.array} is array {state.name}"
+    problem = creation_problem(change, context.others, context.force)
+    return problem or _with_runners(create(change), context.runners)
+
+
+def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> ArrayState | str:
+    known = context.others if state is None else (*context.others, state)
+    problem = adoption_problem(change, known)
+    return problem or _with_runners(change.state, context.runners)
+
+
+def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
+    if change.readonly and state.running and not state.readonly:
+        return f"{state.name}: it runs already; make it read-only with --readonly"
+    readonly = change.readonly or state.readonly
+    fits = state.active and state.readonly == readonly
+    started = state if fits else replace(state, active=True, readonly=readonly)
+    if context.force and not state.running:
+        started = _without_bits(started)  # an old copy that is taken has less than they tell
+    return _with_runners(started, context.runners)
+
+
+def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState | str:
+    if not state.active:
+        return state
+    for life in state.running:
+        state = _without_runner(state, life)
+    return replace(state, active=False, readonly=False)
+
+
+# --- still ---------------------------------------------------------------------------------------
+
+_STIRS = (BeginSync, ReAddMember, ReplaceMember, SetRaidDisks, SetSize)
+_BITS_FIRST = "the bits that dead nodes left behind are being resynced; try again when that is done"
+
+
+def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
+    if not (state.still and isinstance(change, _STIRS)):
+        return ""
+    if state.readonly:
+        return f"{state.name} is read-only: nothing is copied in it; make it --readwrite first"
+    return f"{state.name} is paused: nothing is copied in it, and it keeps its shape; --resume it"
+
+
+def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> ArrayState | str:
+    if change.on == state.readonly:
+        return state
+    if not state.active:
+        return f"{state.name} is stopped; start it with --assemble --readonly"
+    if change.on and state.former_sectors is not None:
+        return f"{state.name}: not every node has its new size yet; try again"
+    if change.on and has_bits_of_others(state):
+        return f"{state.name}: cannot be made read-only now: {_BITS_FIRST}"
+    return replace(state, readonly=change.on)
+
+
+def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> ArrayState | str:
+    if change.on == (state.paused_s > 0):
+        return state
+    if change.on and has_bits_of_others(state):
+        return f"{state.name}: cannot be paused now: {_BITS_FIRST}"
+    return replace(state, paused_s=max(change.now_s, 1) if change.on else 0)
+
+
+# --- who runs it -------------------------------------------------------------------------------
+
+
+def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
+    """With these lives, as far as there are bitmap slots; or why not, if for none of them."""
+    new = [life for life in lives if life not in state.running]
+    if new and state.active and not free_slots(state):
+        state = _without_kept_slots(state)
+    if new and state.active and not state.running and not free_slots(state):
+        state = _without_slots(state)
+    refusals = []
+    for life in new:
+        joined = _with_runner(state, life)
+        if isinstance(joined, str):
+            refusals.append(joined)
+        else:
+            state = joined
+    return refusals[0] if refusals and len(refusals) == len(new) else state
+
+
+def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
+    """With a bitmap slot for this life: the lowest free index."""
+    if not state.active:
+        return f"{state.name}: {life.node} cannot run it, it is stopped; --assemble it"
+    if state.slot_of(life) is not None and state.running:
+        return (
+            f"{state.name}: {life.node} cannot run it before the bits it left behind when it "
+            "was declared dead are resynced"
+        )
+    state = replace(state, slots=tuple(_of_former(s) if s.life == life else s for s in state.slots))
+    free = free_slots(state)
+    if not free or len(state.running) >= NODES_MAX:
+        return (
+            f"{state.name}: no bitmap slot is free for {life.node}: all {_slots_max(state)} are in "
+            "use or wait for the resync of dead nodes"
+        )
+    stay = state.stays + 1
+    slots = sorted((*state.slots, Slot(free[0], life, stay=stay)), key=lambda slot: slot.index)
+    return replace(state, slots=tuple(slots), running=(*state.running, life), stays=stay)
+
+
+def _slots_max(state: ArrayState) -> int:
+    return min(SLOTS_MAX, state.slot_count)
+
+
+def free_slots(state: ArrayState) -> list[int]:
+    """Bitmap slots that neither a life has that runs the array, nor what one has left behind."""
+    used = {*state.kept_slots, *(slot.index for slot in state.slots)}
+    return [index for index in range(_slots_max(state)) if index not in used]
+
+
+def _without_kept_slots(state: ArrayState) -> ArrayState:
+    """Members that are away give way to a node: they come back by a full recovery."""
+    recovering = any(m.by_bitmap and m.state is MemberState.RECOVERING for m in state.members)
+    return state if recovering or not state.kept_slots else _without_bits(state)
+
+
+def _without_slots(state: ArrayState) -> ArrayState:
+    """Dead lives have left bits in all of them, and only who runs the array could resync those: so
+    all of it is resynced instead of what the bits tell, and members recover from the beginning."""
+    members = tuple(
+        replace(m, by_bitmap=False, recovery_sectors=0) if m.state is MemberState.RECOVERING else m
+        for m in state.members
+    )
+    resync = 0 if redundant(state) else None
+    return _without_bits(
+        replace(state, slots=(), sync=None, members=members, resync_sectors=resync)
+    )
+
+
+def _leave(state: ArrayState, change: LeaveRunner, context: _Context) -> ArrayState | str:
+    return _without_runner(state, change.life) if _runs(state, change) else state
+
+
+def _runs(state: ArrayState, change: LeaveRunner | EndLife) -> bool:
+    """Whether the life runs it, and in the very stay that is meant."""
+    slot = state.slot_of(change.life)
+    meant = not change.stay or (slot is not None and slot.stay == change.stay)
+    return change.life in state.running and meant
+
+
+def _without_runner(state: ArrayState, life: Life) -> ArrayState:
+    """The life has stopped in order: its bits go with it, unless a member depends on them.
+
+    Or a pass does: its writer has zeroed the slots of dead lives, and may be this one.
+    """
+    merged = state.sync is not None and any(slot.dirty for slot in state.slots)
+    keep = merged or any(member.by_bitmap for member in (*state.members, *state.removed))
+    slots: list[Slot] = []
+    for slot in state.slots:
+        if slot.life != life or slot.dirty:
+            slots.append(slot)
+        elif keep:
+            slots.append(_of_former(slot))
+    return replace(state, slots=tuple(slots), running=_less(state.running, life))
+
+
+def _of_former(slot: Slot) -> Slot:
+    """Bits that their life left behind, though it goes on: as of one that never runs again."""
+    former = Life(slot.life.node, f"{slot.life.boot_id}~{slot.index}")
+    return replace(slot, life=former, dirty=True)
+
+
+def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArrayState | str:
+    if not _runs(state, change):
+        return state
+    slots = tuple(replace(s, dirty=True) if s.life == change.life else s for s in state.slots)
+    ended = replace(state, slots=slots, running=_less(state.running, change.life))
+    if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
+        ended = replace(ended, sync=None)  # what the life was writing comes first
+    return ended if _each_twice(state) else _without_bits(ended)
+
+
+def _each_twice(state: ArrayState) -> bool:
+    """Whether all data has two copies in sync."""
+    held = frozenset(m.role for m in state.in_sync)
+    return all(
+        len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
+    )
+
+
+def _less(lives: tuple[Life, ...], gone: Life) -> tuple[Life, ...]:
+    return tuple(life for life in lives if life != gone)
+
+
+# --- members -----------------------------------------------------------------------------------
+
+
+LAST_IS_LOST = (
+    "if it is gone for good: --stop and --forget the array, and --create it anew with "
+    "--assume-clean from an older copy, if there is one"
+)
+
+
+def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayState | str:
+    member = state.member(change.device)
+    if member is None:
+        return _no_such(state, change.device, "set faulty")
+    if member.state is MemberState.FAULTY:
+        return state
+    if not survives_without(state, change.device):
+        return (
+            f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync of "
+            "some data, the array would be failed; --add another member and let it recover first; "
+            f"{LAST_IS_LOST}"
+        )
+    # The bits tell what it misses only if it was equal to the others when it failed: what a life
+    # was writing that was cut off, and ended, may have reached it alone, and no bit the others.
+    # (Where all lives have ended they are taken to have ended at once.)
+    pending = bool(state.running) and any(slot.dirty for slot in state.slots)
+    unequal = state.resync_sectors is not None or pending
+    was_equal = member.state is MemberState.IN_SYNC and not unequal
+    told = was_equal and not change.rewritten
+    if told:  # it may be the only one that some life's last bits have reached
+        state = _keep_slots(state)
+    failed = replace(
+        member,
+        role=-1,
+        state=MemberState.FAULTY,
+        recovery_sectors=0,
+        by_bitmap=told,
+        replacement=False,
+        left_at=context.projected,
+    )
+    if member.state is MemberState.IN_SYNC:
+        state = recover_again(inherit(state, member))
+    return without_looking(state).with_member(failed)
+
+
+def _keep_slots(state: ArrayState) -> ArrayState:
+    dirty = {slot.index for slot in state.slots if slot.dirty}
+    return replace(state, kept_slots=tuple(sorted(dirty | {*state.kept_slots})))
+
+
+def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> ArrayState | str:
+    member = state.member(change.device)
+    if member is None:
+        return _no_such(state, change.device, "remove")
+    if member.state not in (MemberState.FAULTY, MemberState.SPARE):
+        if state.active or state.running:
+            return (
+                f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
+                f"(it is {member.state.words}; --fail it first)"
+            )
+        failed = _fail(state, FailMember(state.uuid, change.device, "removed"), context)
+        if isinstance(failed, str):
+            return failed
+        state, member = failed, replace(member, by_bitmap=False)
+    left = tuple(m for m in state.members if m.device != change.device)
+    removed = (*state.removed, member) if member.by_bitmap else state.removed
+    return replace(state, members=left, removed=removed[-state.raid_disks :])
+
+
+def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState | str:
+    new = change.member
+    present = state.member(new.device)
+    if present is not None:
+        how = "--remove it first, or --re-add it" if present.state is MemberState.FAULTY else ""
+        return (
+            f"{state.name}: cannot add {new.path}: it is a member already, {present.state.words}"
+            + (f"; {how}" if how else "")
+        )
+    if len(state.members) >= MEMBERS_MAX:
+        return (
+            f"{state.name}: cannot add {new.path}: it has {MEMBERS_MAX} members, the most an array "
+            "can have; --remove a faulty one or a spare first"
+        )
+    if problem := device_problem(new, state.used_sectors, context.others):
+        return f"{state.name}: cannot add it: {problem}"
+    number = _free_number(state)
+    spare = member_of(new, number, -1, MemberState.SPARE)
+    return replace(
+        state,
+        members=(*state.members, spare),
+        removed=tuple(m for m in state.removed if m.device != new.device),
+        next_number=min(max(state.next_number, number + 1), NUMBERS_MAX),
+    )
+
+
+def _free_number(state: ArrayState) -> int:
+    """Never one used before, as long as the superblock has room for new ones."""
+    if state.next_number < NUMBERS_MAX:
+        return state.next_number
+    used = {m.number for m in (*state.members, *state.removed)}
+    return next(number for number in range(NUMBERS_MAX) if number not in used)
+
+
+def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayState | str:
+    former = state.former(change.device)
+    member = state.member(change.device) or former
+    refused = f"{state.name}: --re-add of {change.path} is not possible"
+    if member is None:
+        return f"{refused}: it is not a member (any more); use --add"
+    if former is not None and len(state.members) >= MEMBERS_MAX:
+        return f"{refused}: the array has {MEMBERS_MAX} members; --remove one first"
+    if member.state is not MemberState.FAULTY:
+        return f"{refused}: it is {member.state.words} already"
+    if _spares_wait(state):
+        return f"{refused} now: {_BITS_FIRST}"
+    vacant = vacant_roles(state)
+    if not vacant:
+        return f"{refused}: its role was taken over; --remove and --add it as a spare"
+    if not member.by_bitmap:
+        return (
+            f"{refused}: the bitmaps do not tell all that it has missed; --remove and --add it "
+            "for a full recovery"
+        )
+    if former is not None:
+        removed = tuple(m for m in state.removed if m is not former)
+        members = tuple(sorted((*state.members, former), key=lambda m: m.number))
+        state = replace(state, members=members, removed=removed)
+    return _with_recovering(state, member, vacant[0])
+
+
+def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> ArrayState | str:
+    new = replacement_for(state, change)
+    if isinstance(new, str):
+        return new
+    if _spares_wait(state):
+        return f"{state.name}: cannot replace {change.device} now: {_BITS_FIRST}"
+    return state if new in state.members else _with_recovering(state, new, new.role)
+
+
+def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState:
+    """The member takes the role; a pass that began without it is over."""
+    joined = replace(member, role=role, state=MemberState.RECOVERING)
+    return replace(state, sync=None).with_member(joined)
+
+
+def _spares_wait(state: ArrayState) -> bool:
+    return state.sync is not None and state.sync.kind is SyncKind.BITMAP
+
+
+def has_bits_of_others(state: ArrayState) -> bool:
+    """Whether those that dead lives left behind may stand in the slot of a running one alone."""
+    return bool(state.running) and _spares_wait(state)
+
+
+def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
+    return f"{state.name}: cannot {verb} {device}: No such device in this array"
+
+
+# --- what follows of itself ----------------------------------------------------------------------
+
+
+def _settle(state: ArrayState) -> ArrayState:
+    if not state.running:
+        state = settle_size(state)  # nobody has another one
+    return end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
+
+
+def _take_over(state: ArrayState) -> ArrayState:
+    """Spares, lowest device number first, take the vacant roles, lowest first.
+
+    Not in an array that was released: nothing is copied in it any more.
+    """
+    if state.released or state.still or _spares_wait(state):
+        return state
+    spares = sorted(
+        (m for m in state.members if m.state is MemberState.SPARE), key=lambda m: m.number
+    )
+    for role, spare in zip(vacant_roles(state), spares, strict=False):
+        state = _with_recovering(state, spare, role)
+    return state
+
+
+def _forget_bits(state: ArrayState) -> ArrayState:
+    """No re-add by bitmap once bits may have been cleared, or the role is not certain."""
+    if vacant_roles(state) and (state.level == 1 or state.degraded == 1):
+        return state
+    return _without_bits(state)
+
+
+def _without_bits(state: ArrayState) -> ArrayState:
+    """What is faulty comes back by a full recovery only."""
+    members = tuple(
+        replace(m, by_bitmap=False) if m.state is MemberState.FAULTY else m for m in state.members
+    )
+    return _let_slots_go(replace(state, members=members, removed=()))
+
+
+def _let_slots_go(state: ArrayState) -> ArrayState:
+    """Nobody is away any more of whom the bitmaps tell what it misses."""
+    away = any(member.by_bitmap for member in (*state.members, *state.removed))
+    return state if away or not state.kept_slots else replace(state, kept_slots=())
+
+
+_HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] = {
+    StartArray: _start,
+    StopArray: _stop,
+    SetReadonly: _set_readonly,
+    SetPaused: _set_paused,
+    ReleaseArray: lambda state, _, context: release(state, context.force),
+    FailMember: _fail,
+    RemoveMember: _remove,
+    AddMember: _add,
+    ReAddMember: _re_add,
+    ReplaceMember: _replace,
+    JoinRunner: lambda state, change, _: _with_runners(state, (change.life,)),
+    LeaveRunner: _leave,
+    EndLife: _end_life,
+    BeginSync: lambda state, change, _: begin_pass(state, change),
+    Checkpoint: lambda state, change, _: note_checkpoint(state, change),
+    EndSync: lambda state, change, _: end_pass(state, change),
+    StopLooking: lambda state, *_: stop_looking(state),
+    MarkMembers: lambda state, *_: state,
+    SetRaidDisks: lambda state, change, context: set_raid_disks(state, change, context.force),
+    SetSize: lambda state, change, _: set_size(state, change),
+    SettleSize: lambda state, *_: settle_size(state),
+}

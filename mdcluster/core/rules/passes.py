@@ -1,0 +1,181 @@
+"""The passes of an array under changes: change -> new state, or why not. Pure.
+
+Rules of this file:
+
+* A pass ends with its premise: `sync` is None as soon as nothing is left to copy, and also
+  when a member starts RECOVERING: md then recovers it, whatever it did before. The planner
+  begins a RECOVER pass that serves all, from the lowest position that any of them still needs;
+  what was to be resynced stays on record (`resync_sectors`) and comes afterwards.
+* The bits of dead lives come before a recovery (docs/adr/0016): a life that ends ends a RECOVER
+  pass as well, which goes on afterwards where it was.
+* A check or a repair gives way: it ends, and is not begun again, as soon as a member fails,
+  anything needs a pass, or nobody runs the array (md does the same). What it found stays.
+"""
+
+from dataclasses import replace
+
+from mdcluster.core.model import (
+    LOOKING,
+    ArrayState,
+    BeginSync,
+    Checkpoint,
+    EndSync,
+    Member,
+    MemberState,
+    SyncKind,
+    SyncPass,
+)
+from mdcluster.core.rules.geometry import end_sectors, may_look, needs_sync, redundant
+from mdcluster.core.rules.replacement import retire
+from mdcluster.core.rules.statecheck import MISMATCHED_MAX
+
+
+def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
+    if state.sync is not None:
+        return (
+            f"{state.name}: cannot begin {change.kind}: {state.sync.kind} {state.sync.serial} is "
+            "not finished"
+        )
+    if not state.active:
+        return f"{state.name}: cannot begin {change.kind}: the array is stopped"
+    if state.former_sectors is not None:
+        return (
+            f"{state.name}: cannot begin {change.kind}: not every node has its new size yet; try "
+            "again"
+        )
+    recovering = _recovering(state)
+    if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
+        return f"{state.name}: cannot begin {change.kind}: {recovering[0].device} recovers first"
+    looks = 0 if may_look(state) else None
+    starts = {
+        SyncKind.BITMAP: 0 if any(slot.dirty for slot in state.slots) else None,
+        SyncKind.RESYNC: state.resync_sectors,
+        SyncKind.RECOVER: min((m.recovery_sectors for m in recovering), default=None),
+        SyncKind.CHECK: looks,
+        SyncKind.REPAIR: looks,
+    }
+    start = starts[change.kind]
+    if start is None:
+        return f"{state.name}: cannot begin {change.kind}: {_why_no_pass(state, change)}"
+    serial = state.last_serial + 1
+    if change.kind in LOOKING:
+        state = replace(state, mismatched_sectors=0)
+    return replace(state, sync=SyncPass(serial, change.kind, start), last_serial=serial)
+
+
+def _why_no_pass(state: ArrayState, change: BeginSync) -> str:
+    due = needs_sync(state)
+    if change.kind not in LOOKING or not state.running:
+        return "there is nothing to do" if state.running else "no node runs the array"
+    if due is not None:
+        return f"{due} is due and goes first; --wait for it"
+    return "no data has two copies in sync, there is nothing to compare; --add a member"
+
+
+def stop_looking(state: ArrayState) -> ArrayState | str:
+    if state.sync is None or state.sync.kind in LOOKING:
+        return without_looking(state)
+    return (
+        f"{state.name}: {state.sync.kind} cannot be ended: its members are not equal before it is "
+        "complete"
+    )
+
+
+def without_looking(state: ArrayState) -> ArrayState:
+    looking = state.sync is not None and state.sync.kind in LOOKING
+    return replace(state, sync=None) if looking else state
+
+
+def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
+    sync, position = state.sync, change.position_sectors
+    if sync is None or sync.serial != change.serial:
+        return f"{state.name}: a checkpoint of pass {change.serial}, which does not run"
+    if not sync.position_sectors <= position <= end_sectors(state):
+        return (
+            f"{state.name}: a checkpoint goes forward, at most to the end: {position} is not "
+            f"within {sync.position_sectors} to {end_sectors(state)} sectors"
+        )
+    if position == sync.position_sectors:
+        return state
+    moved = replace(
+        _with_mismatches(state, change.mismatched_sectors),
+        sync=replace(sync, position_sectors=position),
+    )
+    if sync.kind is SyncKind.RESYNC:
+        return replace(moved, resync_sectors=position)
+    if sync.kind is not SyncKind.RECOVER:
+        return moved
+    for member in _recovering(state):
+        valid = max(member.recovery_sectors, position)
+        moved = moved.with_member(replace(member, recovery_sectors=valid))
+    return moved
+
+
+def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
+    sync = state.sync
+    if sync is None and change.serial == state.last_serial:
+        return state
+    if sync is None or sync.serial != change.serial:
+        return f"{state.name}: the end of pass {change.serial}, which does not run"
+    ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
+    if sync.kind is not SyncKind.RECOVER:
+        kept = tuple(s for s in state.slots if not (s.dirty and s.life in change.slots))
+        resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
+        return replace(ended, slots=kept, resync_sectors=resync)
+    # A member that started RECOVERING during the pass would have ended it: all were copied.
+    for member in _recovering(state):
+        if member.replacement:
+            ended = retire(ended, member)
+        done = replace(
+            member,
+            state=MemberState.IN_SYNC,
+            recovery_sectors=0,
+            by_bitmap=False,
+            replacement=False,
+        )
+        ended = ended.with_member(done)
+    return ended
+
+
+def _with_mismatches(state: ArrayState, found_sectors: int) -> ArrayState:
+    """What a check or a repair has found; a new writer may not know all of it."""
+    if state.sync is None or state.sync.kind not in LOOKING:
+        return state
+    known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_MAX))
+    return replace(state, mismatched_sectors=known)
+
+
+def _recovering(state: ArrayState) -> tuple[Member, ...]:
+    return tuple(m for m in state.members if m.state is MemberState.RECOVERING)
+
+
+def end_vain_pass(state: ArrayState) -> ArrayState:
+    """One copy left: nothing can differ. Nobody recovering: nothing to recover. Or it is still."""
+    if state.resync_sectors is not None and not redundant(state):
+        state = replace(recover_again(state), resync_sectors=None)
+    if state.sync is None:
+        return state
+    if state.still:
+        return replace(state, sync=None)
+    vain = {
+        SyncKind.RESYNC: state.resync_sectors is None,
+        SyncKind.RECOVER: not _recovering(state),
+        SyncKind.BITMAP: not any(slot.dirty for slot in state.slots),
+        SyncKind.CHECK: not may_look(state),
+        SyncKind.REPAIR: not may_look(state),
+    }
+    return replace(state, sync=None) if vain[state.sync.kind] else state
+
+
+def recover_again(state: ArrayState) -> ArrayState:
+    """A member in sync is gone while a resync is due: behind what is known to be equal, who
+    recovers may have what only that one had. It begins there again, with the copy read now."""
+    equal_sectors = state.resync_sectors
+    if equal_sectors is None:
+        return state
+    for member in _recovering(state):
+        valid = min(member.recovery_sectors, equal_sectors)
+        state = state.with_member(replace(member, recovery_sectors=valid))
+    if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
+        return replace(state, sync=None)
+    return state

@@ -1,0 +1,119 @@
+"""Copying to members of an array in the kernel's md where md itself would not. Blocking."""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Final
+
+from mdcluster.core.model import LOOKING, SyncKind
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.state import Attached, KernelState
+from mdcluster.md.raid import Piece, differing_sectors
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.errors import MetadataError
+
+STEP_SECTORS: Final = 2048
+_SECTOR: Final = 512
+
+
+class RefusedError(DriverError):
+    """A member refuses to be read, or written."""
+
+    def __init__(self, text: str, member: Attached) -> None:
+        super().__init__(text)
+        self.member = member
+
+
+def copy(
+    array: KernelState,
+    lo_sectors: int,
+    hi_sectors: int,
+    check: Callable[[], None],
+    kind: SyncKind,
+) -> tuple[int, int]:
+    """The array sectors [lo, hi), from the first copy in sync to all others; durable.
+
+    A RECOVER writes only to who recovers, a REPAIR only what differs, a CHECK nothing. All hold
+    what they would write there. check: called before each step, and as by :class:`DeviceWriter`;
+    it raises to end this. Returns how many sectors had somewhere to go, and how many of the others'
+    a REPAIR or CHECK found different. RefusedError if a device refuses.
+    """
+    written = [m for m in array.members.values() if m.entry.role >= 0 and not m.failed]
+    targets = array.recovering if kind is SyncKind.RECOVER else written
+    copied = different = 0
+    for piece in _in_steps(array.geometry.pieces(lo_sectors, hi_sectors)):
+        places = [
+            (m, c.offset_sectors) for c in piece.copies for m in written if m.entry.role == c.role
+        ]
+        source = next((place for place in places if place[0].good), None)
+        others = [place for place in places if place is not source and place[0] in targets]
+        if not others:
+            continue
+        if source is None:
+            raise DriverError(
+                f"array {array.name}: no member in sync has sector {piece.lo_sectors}"
+            )
+        check()
+        data = _read(*source, piece.length_sectors)
+        for member, at in others:
+            if kind in LOOKING:
+                found = differing_sectors(data, _read(member, at, piece.length_sectors))
+                different += found
+                if not found or kind is SyncKind.CHECK:
+                    continue
+            _write(member, at, data, check)
+        copied += piece.length_sectors
+    return copied, different
+
+
+def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
+    """To a member that stays in use: what it has refused of writes that others in sync have.
+
+    Then they may end well. In a raid10 whose disks are no multiple of its copies a member can have
+    the last copy of some data and share others; md would call a write done that this one lacks,
+    which other hosts go on reading. refused: (first, length) in sectors of its device. RefusedError
+    while it still refuses.
+    """
+    start = member.entry.data_offset_sectors
+    for first, length in refused:
+        lo, hi = first - start, first - start + length
+        for piece in _in_steps(array.geometry.pieces(*array.geometry.array_range(lo, hi))):
+            places = {copy.role: copy.offset_sectors for copy in piece.copies}
+            at = places.get(member.entry.role, hi)
+            begin, end = max(lo, at), min(hi, at + piece.length_sectors)
+            sources = [m for m in array.counting_beside(member) if m.entry.role in places]
+            if begin >= end or not sources:
+                continue
+            source = next((m for m in sources if not m.dir.unacknowledged), None)
+            if source is None:
+                raise RefusedError(f"{sources[0].path} refuses writes, too", sources[0])
+            data = _read(source, places[source.entry.role] + begin - at, end - begin)
+            _write(member, begin, data, lambda: None)
+
+
+def _in_steps(pieces: Iterable[Piece]) -> Iterator[Piece]:
+    for piece in pieces:
+        for past in range(0, piece.length_sectors, STEP_SECTORS):
+            lo = piece.lo_sectors + past
+            hi = min(lo + STEP_SECTORS, piece.hi_sectors)
+            copies = tuple(replace(c, offset_sectors=c.offset_sectors + past) for c in piece.copies)
+            yield Piece(lo, hi, copies)
+
+
+def _read(member: Attached, offset_sectors: int, length_sectors: int) -> bytes:
+    with _told_of(member), DeviceReader(member.path) as reader:
+        start = member.entry.data_offset_sectors + offset_sectors
+        return reader.read(start * _SECTOR, length_sectors * _SECTOR)
+
+
+def _write(member: Attached, offset_sectors: int, data: bytes, check: Callable[[], None]) -> None:
+    with _told_of(member), DeviceWriter(member.path, check) as writer:
+        writer.write((member.entry.data_offset_sectors + offset_sectors) * _SECTOR, data)
+
+
+@contextmanager
+def _told_of(member: Attached) -> Iterator[None]:
+    try:
+        yield
+    except MetadataError as error:
+        raise RefusedError(str(error), member) from error

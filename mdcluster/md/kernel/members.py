@@ -1,0 +1,468 @@
+"""What is done to the members of an array in the kernel's md. Blocking.
+
+Rules of this file:
+
+* ``external_bbl`` on every member before it gets a role: each failed write then is held, not only
+  the first one;
+* a member is made faulty only when what was in flight to it has returned, or all other nodes are
+  about to: md acknowledges writes that fail on a member which is faulty already.
+"""
+
+import logging
+import os
+import stat
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
+from functools import partial
+
+from mdcluster.core.model import DeviceId, Member, MemberState
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.holds import KernelHolds
+from mdcluster.md.kernel.ioctl import MdDevice
+from mdcluster.md.kernel.notes import Notes, write_notes
+from mdcluster.md.kernel.state import TRY_S, Attached, status_of
+from mdcluster.md.kernel.sysfs import MemberDir, block_name
+from mdcluster.md.raid import geometry_of
+
+log = logging.getLogger(__name__)
+
+BAD_BLOCKS_MAX = 512
+"""MAX_BADBLOCKS of include/linux/badblocks.h."""
+
+
+class KernelMembers(KernelHolds):
+    """An array, and every step that changes its members."""
+
+    def attach(self, entry: Member, path: str) -> Attached:
+        """With its role if it is in sync; a recovering one gets its role when md runs."""
+        number = _device_number(path)
+        place = self.dir.member(block_name(number, self._root).replace("/", "!"))
+        if place.path.exists():  # without our udev rule, stock `mdadm -I` adds what looks like ours
+            self._take_out(place, number)
+        if self.slot is not None:
+            self.slot.lay_out(path)
+        self.dir.write("new_dev", f"{number[0]}:{number[1]}")
+        member = Attached(entry, path, number, place, good=entry.state is MemberState.IN_SYNC)
+        try:
+            place.write("offset", entry.data_offset_sectors)
+            place.write("size", self.state.size_sectors // 2)
+            place.write("state", "external_bbl")
+            if member.good:
+                place.write("slot", entry.role)
+        except DriverError:
+            self._take_out(place, number)
+            raise
+        self.keep_member(member)
+        self.note_members()
+        return member
+
+    def note_members(self) -> None:
+        """Members have come or gone."""
+        members = {m.dir.name: (m.number, m.device, m.path) for m in self.members.values()}
+        offset = self.slot.offset_sectors if self.slot is not None else -1
+        unknown = self.copies_all or self.grown  # to a daemon that takes over
+        notes = Notes(self.state.uuid, offset, self.read_only, members, unknown)
+        write_notes(self._notes, notes)
+        self.members_changed()
+
+    def note_copies_all(self, on: bool) -> None:
+        if self.copies_all != on:
+            self.copies_all = on
+            self.note_members()
+
+    def note_resynced(self) -> None:
+        """By the bitmap, all of it."""
+        self.copies_all = self.grown = False
+        self.note_members()
+
+    def tell_what_it_copies(self) -> None:
+        """Before a sync by the bitmap: what md copies of itself, for others have to hold that, too.
+
+        While a role is vacant they hold all that it comes by (mdcluster.core.leader.resync). While
+        a new
+        member recovers md copies nothing by the bitmap.
+        """
+        assert self.slot is not None
+        if not all(m.entry.by_bitmap for m in self.recovering):
+            return
+        if self.copies_all and not self.vacant:
+            self.slot.set(0, self.geometry.array_sectors)
+        elif self.was_degraded:
+            self.slot.merge_own()
+
+    # --- out of use ----------------------------------------------------------------------------
+
+    def fail(self, device: DeviceId, drain_s: float) -> None:
+        """`faulty`, once what is in flight to it has returned; `hasten`, or drain_s, end that."""
+        member = self.attached(device)
+        if member.failed and "faulty" in member.dir.flags:
+            return
+        if self.is_last_good(member):
+            raise DriverError(
+                f"array {self.name}: {member.path} is the last good member, it cannot be failed"
+            )
+        with self.answering:
+            self.activated = False
+        member.failed = True
+        member.set_changing(False)
+        self.was_degraded = True
+        if "faulty" in member.dir.flags:
+            return
+        if self.syncing:
+            self.freeze()
+        if member.entry.role >= 0 and not self.read_only:
+            member.dir.write("state", "blocked")
+            end_s = time.monotonic() + drain_s
+            while self._is_waited_for(member) and time.monotonic() < end_s:
+                time.sleep(TRY_S)
+        with MdDevice(self.device_path) as array:
+            array.set_disk_faulty(member.number)
+        self.guard_reads()
+
+    def report(self, member: Attached) -> None:
+        """It has failed where md does not see it: told like any other, and pending until then."""
+        if not self.is_last_good(member):
+            member.dir.write("state", "blocked")
+
+    @staticmethod
+    def _is_waited_for(member: Attached) -> bool:
+        """What was in flight to a device that is gone may still return, and nothing shows it; nor
+        does anything while it has no path."""
+        place = member.dir
+        waits = place.is_gone or place.has_no_path or place.writes_in_flight > 0
+        return waits and "faulty" not in place.flags
+
+    def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
+        """`fail` waits for these no longer; to set them faulty takes no lock."""
+        if self.in_the_way:
+            if free:
+                self.free(failed)
+            return
+        for member in self.members.values():
+            if member.device in failed and member.failed and self._is_waited_for(member):
+                with MdDevice(self.device_path) as array:
+                    array.set_disk_faulty(member.number)
+
+    def unblock(self, device: DeviceId) -> None:
+        """`-blocked`; the last good member's failed writes are let go, and fail.
+
+        What md remembers as failed is dealt with first, of a faulty member as well: a raid10 would
+        else wait for it in each later write to that block (raid10.c, wait_blocked_dev).
+        """
+        member = self.members.get(device)
+        if member is None:
+            return
+        status = status_of(member)
+        holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
+        if holds and not self.is_last_good(member):
+            raise DriverError(
+                f"array {self.name}: {member.path} is not faulty, its held writes stay held"
+            )
+        if status.faulty and not member.failed:  # md has done it by itself
+            member.failed = self.was_degraded = True
+            self.guard_reads()
+        if status.faulty:
+            member.dir.write("state", "-write_error")  # md looks at no bad block of it any more
+        else:
+            self.free_last()  # before 6.7 md's lock is needed for what follows
+            self._acknowledge(member)
+        member.dir.write("state", "-blocked")
+
+    def _acknowledge(self, member: Attached) -> None:
+        """All its bad blocks; one read shows a page of them, and md remembers BAD_BLOCKS_MAX.
+        More may come meanwhile: none is acknowledged before it is complete."""
+        for _ in range(BAD_BLOCKS_MAX):
+            extents = member.dir.unacknowledged
+            self.complete(member, extents)
+            for first, length in extents:
+                member.dir.write("bad_blocks", f"{first} {length}")
+            if not extents:
+                return
+
+    def remove(self, device: DeviceId) -> None:
+        """A faulty member or a spare. md may need a moment to let go of it."""
+        member = self.attached(device)
+        if member.entry.role >= 0 and not member.failed and "faulty" not in member.dir.flags:
+            raise DriverError(f"array {self.name}: {member.path} is in use, fail it first")
+        self.once_released(f"remove {device}", partial(self._remove, member))
+
+    def _remove(self, member: Attached) -> None:
+        if member not in self.members.values():
+            return
+        with self.drained():
+            member.set_changing(member.entry.role < 0)  # a spare has not failed
+            self._take_out(member.dir, member.number)
+        self.drop_member(member.device)
+        self.note_members()
+
+    def _take_out(self, place: MemberDir, number: tuple[int, int]) -> None:
+        """`remove` alone would first give a spare a role that is vacant, and then find it in use
+        (state_store and remove_and_add_spares of drivers/md/md.c)."""
+        if "faulty" not in place.flags and self.dir.state != "inactive":
+            with MdDevice(self.device_path) as array:
+                array.set_disk_faulty(number)
+        self.retry(partial(place.write, "state", "remove"))
+
+    # --- into use ------------------------------------------------------------------------------
+
+    def add(self, entry: Member, path: str) -> None:
+        """A spare, a write target of its role (RECOVERING), or in sync. A spare may get a role."""
+        spare = self.members.get(entry.device)
+        if spare is not None and (spare.entry.role >= 0 or spare.failed or entry.role < 0):
+            raise DriverError(f"array {self.name}: {path} is attached already")
+        self._check_role(entry)
+        wanted = replace(entry, state=MemberState.RECOVERING) if entry.role >= 0 else entry
+        if spare is None:
+            with self.drained():
+                member = self.attach(wanted, path)
+        else:
+            member = spare
+        before, member.entry = member.entry, wanted
+        if entry.role < 0:
+            return
+        try:
+            in_sync = entry.state is MemberState.IN_SYNC
+            self.give_role(member, None if in_sync else 0)
+            if in_sync:
+                with self.drained():
+                    self._finish_recovery([member])
+                member.good, member.entry = True, entry
+            self.write_pin()
+        except DriverError:
+            if spare is not None and member.dir.slot < 0:
+                member.entry = before  # it stays one: to take it out waits for held writes
+            elif member.dir.slot < 0:
+                self._take_out(member.dir, member.number)
+                self.drop_member(entry.device)
+                self.note_members()
+            raise
+
+    def _check_role(self, entry: Member) -> None:
+        """A role has one member; a replacement stands beside one in sync."""
+        same = [m for m in self.members.values() if m.entry.role == entry.role >= 0]
+        others = [m for m in same if not (m.failed or "faulty" in m.dir.flags)]
+        if others and not (entry.replacement and [m.good for m in others] == [True]):
+            raise DriverError(f"array {self.name}: role {entry.role} is {others[0].path}'s")
+
+    def give_role(self, member: Attached, valid_sectors: int | None) -> None:
+        """Written from here on, read below `valid_sectors` (None: it is copied whole).
+
+        `insync` before `slot` keeps md from a full recovery: only what the bitmap says is copied
+        (slot_store of drivers/md/md.c: saved_raid_disk). Where another member has the role md takes
+        it as its replacement: of one in sync until it has it all, of a faulty one until that goes.
+        """
+        member.dir.write("recovery_start", "none" if valid_sectors is None else valid_sectors)
+        if member.entry.by_bitmap and valid_sectors is not None:
+            member.dir.write("state", "insync")
+        else:
+            self.note_copies_all(True)
+        for other in self.members.values():
+            if other is not member and other.dir.slot == member.entry.role:
+                other.dir.write("state", "want_replacement")
+        with self.balanced() if self.state.level == 10 else nullcontext():
+            member.dir.write("slot", member.entry.role)
+
+    def take_in(self, devices: Iterable[DeviceId]) -> None:
+        """Members that were recovered: read from here on. All writes are held meanwhile; while a
+        failure holds any, md learns of it by `activate`."""
+        members = [self.attached(device) for device in devices]
+        for member in members:
+            if member.failed or member.entry.role < 0:
+                what = "failed" if member.failed else "a spare"
+                raise DriverError(f"array {self.name}: {member.path} is {what}, not recovered")
+        names = " ".join(member.device for member in members)
+        self.once_released(f"take in {names}", partial(self._take_in, members))
+
+    def _take_in(self, recovered: Iterable[Attached]) -> None:
+        members = [m for m in recovered if m in self.members.values() and not m.failed]
+        fresh = [m for m in members if "in_sync" not in m.dir.flags]
+        if fresh and not self.read_only:
+            with self.whole_held(), self._replaced_by(fresh):
+                self.change_role(fresh, None)
+                self._finish_recovery(fresh)
+        for member in members:
+            member.good = True
+            member.entry = replace(member.entry, state=MemberState.IN_SYNC, replacement=False)
+        self.write_pin()
+
+    @contextmanager
+    def _replaced_by(self, fresh: Iterable[Attached]) -> Iterator[None]:
+        """Those that md sets faulty within, as others take their roles; `fail` is to follow."""
+        roles = {m.entry.role for m in fresh if m.entry.replacement}
+        in_use = [m for m in self.members.values() if m.good and not m.failed]
+        replaced = [m for m in in_use if m.entry.role in roles]
+        for member in replaced:
+            member.set_changing(True)
+        try:
+            yield
+        except DriverError:
+            for member in replaced:
+                member.set_changing(False)
+            raise
+
+    # --- the shape -----------------------------------------------------------------------------
+
+    def set_raid_disks(self, raid_disks: int) -> None:
+        """raid1_reshape of drivers/md/raid1.c: members close ranks. Where nobody has written yet it
+        asks for a write-pending to be answered, and waits for that (md_allow_write of md.c)."""
+        if self.state.level != 1:
+            raise DriverError(f"array {self.name}: the number of a raid10's roles stays")
+        held = [m for m in self.members.values() if m.dir.slot >= 0]
+        if self.syncing or len(held) > raid_disks:
+            why = "a sync is under way" if self.syncing else f"{len(held)} members have a role"
+            raise DriverError(f"array {self.name}: not {raid_disks} roles: {why}")
+        with self.whole_held():
+            self._aside(partial(self.dir.write, "raid_disks", raid_disks), self.answer_nobody)
+        self.was_degraded = True
+        self.state = replace(self.state, raid_disks=raid_disks)
+        self.geometry = geometry_of(self.state)
+        for member in held:
+            member.entry = replace(member.entry, role=member.dir.slot)
+
+    def set_size(self, size_sectors: int, shown_sectors: int) -> None:
+        """array_size is pinned to the smaller size before component_size changes: md never uses
+        less than it shows (raid1_resize of drivers/md/raid1.c). Of a spectator's array it changes
+        only what it shows (update_size of drivers/md/md.c): that grows when it is started anew."""
+        if size_sectors != self.state.size_sectors and not self.read_only:
+            self._check_size(size_sectors)
+            self.show(min(shown_sectors, self.shown_sectors))
+            self._use(size_sectors)
+        if shown_sectors < self.state.size_sectors:
+            self.show(shown_sectors)
+        else:
+            self.dir.write("array_size", "default")
+            self.shown_sectors = self.state.size_sectors
+
+    def show(self, size_sectors: int) -> None:
+        """To applications: so much of each member, whatever md uses."""
+        shown = geometry_of(replace(self.state, size_sectors=size_sectors)).array_sectors
+        self.dir.write("array_size", shown // 2)
+        self.shown_sectors = size_sectors
+
+    def _use(self, size_sectors: int) -> None:
+        """md waits for all I/O where it has a bitmap, and keeps only those bits of it that it has
+        to copy (md_bitmap_resize of drivers/md/md-bitmap.c): all that a member may miss are."""
+        if size_sectors > self.state.size_sectors:
+            for member in self.members.values():
+                member.dir.write("size", size_sectors // 2)
+        elif self.slot is not None and self.was_degraded:
+            self.slot.merge_own()
+        self.grown = self.grown or size_sectors > self.state.size_sectors
+        self.note_members()
+        with self.whole_held():
+            self.dir.write("component_size", size_sectors // 2)
+        self.state = replace(self.state, size_sectors=size_sectors)
+        self.geometry = geometry_of(self.state)
+        if self.slot is not None:
+            self.slot.resize()
+        self.write_pin()
+
+    def _check_size(self, size_sectors: int) -> None:
+        small = [m for m in self.members.values() if m.entry.data_size_sectors < size_sectors]
+        why = ""
+        if self.syncing:
+            why = "a sync is under way"
+        elif small:
+            why = f"{small[0].path} has {small[0].entry.data_size_sectors}"
+        elif self.slot is not None and not self.slot.reaches(size_sectors):
+            why = "its bitmap slot does not reach that far"
+        if why:
+            raise DriverError(
+                f"array {self.name}: not {size_sectors} sectors of each member: {why}"
+            )
+
+    def change_role(self, members: Iterable[Attached], valid_sectors: int | None) -> None:
+        """Out of the role and in again, for md takes `recovery_start` only without one."""
+        for member in members:
+            with self._without_role(member, valid_sectors):
+                pass
+
+    @contextmanager
+    def _without_role(self, member: Attached, valid_sectors: int | None) -> Iterator[None]:
+        """All writes are held: none can miss the member meanwhile."""
+        member.set_changing(True)
+        try:
+            with MdDevice(self.device_path) as array:
+                array.set_disk_faulty(member.number)
+            member.dir.write("state", "-blocked")
+            if self.activated:
+                self.dir.write("array_state", "active")
+            self.retry(partial(member.dir.write, "slot", "none"))
+            member.dir.write("state", "re-add")
+            try:
+                yield
+            finally:
+                self.give_role(member, valid_sectors)
+        finally:
+            member.set_changing(False)
+
+    @contextmanager
+    def marking(self) -> Iterator[None]:
+        """Bits are set within. md moves `resync_start` there, and reads what lies behind that from
+        the first member of a raid1, since Linux 6.9 even if that one recovers (raid1.c,
+        choose_first_rdev): so none of those has a role meanwhile."""
+        exposed = [m for m in self.recovering if not m.entry.replacement]
+        if not exposed or self.state.level != 1 or self._one_reader:
+            yield
+            return
+        with self.whole_held(), ExitStack() as roles:
+            for member in exposed:
+                roles.enter_context(self._without_role(member, 0))
+            try:
+                yield
+            finally:
+                self.balance()
+
+    def keep_spares(self) -> None:
+        """Of a member whose replacement has failed md would go on to replace it, by any spare, as
+        soon as it may copy (raid1.c, raid1_add_disk). And it would give a vacant role to whatever
+        is attached: see `_expel`."""
+        for place in self.strangers:
+            self._expel(place)
+        replaced = {m.entry.role for m in self.members.values() if m.entry.replacement}
+        for member in self.members.values():
+            if member.good and not member.failed and member.entry.role not in replaced:
+                member.set_flag("want_replacement", "want_replacement", on=False)
+
+    @property
+    def strangers(self) -> list[MemberDir]:
+        """What md has attached, and this driver did not."""
+        known = {member.dir.name for member in self.members.values()}
+        return [place for place in self.dir.members() if place.name not in known]
+
+    def _expel(self, place: MemberDir) -> None:
+        """Stock `mdadm -I` adds a former member, without a data offset: md would write over its
+        superblock (md_add_new_disk of drivers/md/md.c). Or a daemon was killed as it attached it.
+        """
+        log.warning("array %s: %s is none of its members: taken out", self.name, place.name)
+        with self.drained():
+            if "faulty" not in place.flags:  # else `remove` would give it a role first
+                place.write("state", "faulty")
+            self.retry(partial(place.write, "state", "remove"))
+
+    def _finish_recovery(self, members: Iterable[Attached]) -> None:
+        """Let md see that nothing is left to copy. It must find nothing else to do, either."""
+        self.keep_spares()
+        with self.balanced():
+            self.dir.write("sync_max", "max")
+            self.dir.write("sync_action", "recover")
+            try:
+                self.until(
+                    lambda: all("in_sync" in m.dir.flags for m in members),
+                    "md did not take a recovered member in",
+                )
+                self.note_copies_all(False)
+            finally:
+                self.freeze()
+
+
+def _device_number(path: str) -> tuple[int, int]:
+    try:
+        status = os.stat(path)
+    except OSError as error:
+        raise DriverError(f"{path} cannot be used: {error.strerror}") from None
+    if not stat.S_ISBLK(status.st_mode):
+        raise DriverError(f"{path} is no block device; the kernel's md takes nothing else")
+    return os.major(status.st_rdev), os.minor(status.st_rdev)

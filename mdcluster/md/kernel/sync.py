@@ -1,0 +1,403 @@
+"""One sync of an array in the kernel's md, stretch by stretch up to `sync_max`. Blocking.
+
+md copies by itself; what is decided here is how far. Rules of this file:
+
+* the gate is asked right before `sync_max` is raised: what md may copy then, it copies, even if
+  this process dies or its lease ends meanwhile (others count on that: they hold the window);
+* md passes through all before the position that it is given, copying what its bitmap marks:
+  nothing may be marked there;
+* a stretch is done when md has come to its end, what it copied is flushed, no failure came up and
+  at least what was planned has moved on the members;
+* when it has finished it is frozen at once, for then md would begin what is due next by itself;
+* md leaps over what is clean, whatever `sync_max` is: by chunks of the bitmap, or thousands of
+  them at once. So it may finish in any stretch behind which nothing is marked;
+* md ends the resync of a raid10 at the first stretch that has one copy left, as if it were complete
+  (drivers/md/raid10.c, raid10_sync_request: chunks_skipped): where a role is vacant we copy it;
+* where a role is vacant md gives it to any spare that is attached, and recovers that one instead
+  (md.c, remove_and_add_spares; since Linux 6.11 behind a resync): then we copy, too;
+* md cannot recover a raid10 by the bitmap in stretches: it steps through what is clean by 64 KiB
+  without giving up its processor, in Linux 6.1 for ever if `sync_max` lies there (raid10.c,
+  raid10_sync_request: giveup). We copy that as well;
+* while a member has to recover md does nothing else. What dead nodes were writing is copied before
+  it goes on, to that member as well: by us, and md reads nothing of that member meanwhile;
+* md never comes to the end of a replacement: it would put the old member out of use there and then,
+  while the others read it still. The last piece is copied here; `take_in` follows the commit.
+"""
+
+import os
+import select
+import threading
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model import LOOKING, DeviceId, SyncKind
+from mdcluster.md.driver import DriverError, GateCheck, SyncStep
+from mdcluster.md.kernel.copy import RefusedError, copy
+from mdcluster.md.kernel.members import KernelMembers
+from mdcluster.md.kernel.state import Attached
+
+LOOK_MS: Final = 20
+"""How often to look when md tells nothing (sync_completed is notified at most stops)."""
+LAST_PIECE_SECTORS: Final = 128
+"""Of a replacement, or a chunk if that is more: md's positions are whole chunks."""
+_ACTIONS: Final = {
+    SyncKind.RESYNC: "resync",
+    SyncKind.BITMAP: "resync",
+    SyncKind.RECOVER: "recover",
+    SyncKind.CHECK: "check",
+    SyncKind.REPAIR: "repair",
+}
+_BY_BITMAP: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
+
+
+class KernelSync:
+    """One started sync; positions are sync positions (see :mod:`mdcluster.md.raid`)."""
+
+    def __init__(
+        self, array: KernelMembers, kind: SyncKind, position_sectors: int, gate_check: GateCheck
+    ) -> None:
+        self.kind = kind
+        self.position_sectors = position_sectors
+        self._array = array
+        self._gate_check = gate_check
+        self._end = array.geometry.size_sectors
+        # Where md is, in array sectors: at the start all below is certain to be complete.
+        self._at_sectors = array.geometry.array_range(position_sectors, self._end)[0]
+        self._mismatched_sectors = 0
+        self._stopping = False
+        self._finished = False
+        self._here: frozenset[DeviceId] = frozenset()  # who has a role, if we copy and not md
+        self._copying = threading.Lock()  # while we do
+
+    @property
+    def by_bitmap(self) -> bool:
+        """Whether md copies only what its bitmap marks."""
+        if self.kind is SyncKind.RECOVER:
+            recovering = self._array.recovering
+            return bool(recovering) and all(m.entry.by_bitmap for m in recovering)
+        return self.kind in _BY_BITMAP
+
+    def start(self) -> None:
+        """md's thread runs up to the position, and sleeps there."""
+        array = self._array
+        recovering = array.recovering
+        if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
+            raise DriverError(
+                f"array {array.name}: {recovering[0].path} has to recover before any {self.kind}"
+            )
+        self._set_recovery_start()
+        if self.kind is SyncKind.RECOVER and array.slot is not None and self.by_bitmap:
+            with array.marking():
+                array.slot.merge_own()  # all that the members have missed
+        here = self._goes_astray()
+        if self._passes_dirty(by_md=not here):
+            raise DriverError(
+                f"array {array.name}: the bitmap marks what lies below the position"
+                f" {self.position_sectors} of the {self.kind}"
+            )
+        array.syncing = True
+        if here:
+            self._here = self._in_role()
+            return
+        try:
+            self._begin()
+        except DriverError:
+            self.stop()
+            raise
+
+    def _goes_astray(self) -> bool:
+        """Whether md would do something else, end too early or never: see this file's rules."""
+        array = self._array
+        if self.kind is SyncKind.RECOVER:
+            return self.by_bitmap and array.geometry.level == 10
+        has_spare = any(m.entry.role < 0 and not m.failed for m in array.members.values())
+        short = bool(array.vacant) and (array.geometry.level == 10 or has_spare)
+        return short or bool(array.recovering)
+
+    def _in_role(self) -> frozenset[DeviceId]:
+        return frozenset(member.device for member in self._copied())
+
+    def _begin(self) -> None:
+        self._array.keep_spares()
+        put = self._array.dir.write
+        at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
+        if self.kind in _BY_BITMAP:
+            put("resync_start", 0)
+        else:
+            self._array.balance()
+        if self.kind in LOOKING:
+            self._forget_recovery()
+        # md says for a moment that a sync runs whenever it has looked whether one is due
+        # (md_check_recovery of drivers/md/md.c), and moves neither limit then.
+        self._array.retry(partial(put, "sync_min", 0))
+        self._array.retry(partial(put, "sync_max", at))
+        if self.kind in LOOKING:  # md's thread begins at 0 again, after it is said to run
+            self._array.retry(partial(put, "sync_min", at))
+        with self._array.whole_held():  # or md waits for accesses before it says that it began
+            put("sync_action", _ACTIONS[self.kind])
+            self._array.until(self._has_begun, f"md did not begin the {self.kind}")
+
+    def _forget_recovery(self) -> None:
+        """A member that fails leaves md with one to do, though there is nobody to recover. Since
+        Linux 6.11 it would go through that instead of the check (md.c: md_error, md_do_sync)."""
+        self._array.dir.write("sync_action", "idle")
+        self._array.until(
+            lambda: self._array.dir.read("sync_action") == "idle", "md does not come to rest"
+        )
+
+    def _has_begun(self) -> bool:
+        """Since Linux 6.7 its thread is started by a work queue, some time later."""
+        array = self._array
+        return array.dir.sync_completed_sectors is not None and (
+            array.dir.read("sync_action") == _ACTIONS[self.kind]
+        )
+
+    def _set_recovery_start(self) -> None:
+        """md goes on at the position that the cluster knows, not at the one it remembers; below it
+        reads of a raid10 go to who recovers as well."""
+        wanted = 0 if self.by_bitmap else self.position_sectors
+        moved = [m for m in self._array.recovering if m.dir.recovery_start_sectors != wanted]
+        if moved:
+            with self._array.whole_held():
+                self._array.change_role(moved, wanted)
+
+    def _passes_dirty(self, *, by_md: bool) -> bool:
+        """Whether it would copy below the position, where nobody holds anything. What md copies by
+        itself may not be marked, if a member failed since the bits were set."""
+        array, at = self._array, self._at_sectors
+        if array.slot is None or not self.by_bitmap:
+            return False
+        return array.slot.needed_sectors(0, at) > 0 or (by_md and array.copies_all and at > 0)
+
+    def limit(self, hi_sectors: int) -> SyncStep:
+        """Copy up to `hi`. DriverError if it fails or is stopped, GateShutError from the gate."""
+        array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
+        self._refuse_if_pending()
+        self._refuse_if_stopped()
+        if self._finished or hi <= lo:
+            self.position_sectors = at = max(lo, hi)
+            return SyncStep(at, 0, 0, self.next_dirty(at))
+        end_sectors = self._copy_range(lo, hi)[1]
+        if self._here:
+            return self._copy_here(hi, end_sectors)
+        planned = self._planned(lo, hi, end_sectors)
+        before = self._moved()
+        self._gate_check()
+        if hi < self._end:
+            self._copy_below(hi)
+        elif any(m.entry.replacement for m in self._array.recovering):
+            self._to_the_last_piece(lo)
+        else:
+            self._to_the_end()
+        self._flush()
+        self._refuse_if_pending()
+        found = self._found()
+        moved = (self._moved() - before) // self._copies()
+        if array.slot is not None and self.kind is not SyncKind.CHECK:
+            array.slot.copied(self._at_sectors, end_sectors)
+        self.position_sectors, self._at_sectors = hi, end_sectors
+        return SyncStep(hi, planned, min(moved, planned), self.next_dirty(hi), found)
+
+    def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
+        slot = self._array.slot
+        assert slot is not None
+        if self._in_role() != self._here:
+            raise DriverError(f"array {self._array.name}: a member came or went in the {self.kind}")
+        extents = [(self._at_sectors, end_sectors)]
+        if self.by_bitmap:
+            extents = list(slot.needed_in(*extents[0]))
+        copied, found = self._copy_held(extents)
+        self._refuse_if_stopped()
+        self._refuse_if_pending()
+        if self.kind is not SyncKind.CHECK:
+            slot.copied(self._at_sectors, end_sectors)
+        self.position_sectors, self._at_sectors = hi, end_sectors
+        return SyncStep(hi, copied, copied, self.next_dirty(hi), found)
+
+    def _copy_held(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int]:
+        """By us. Nothing else is written meanwhile: the others hold the range, and this host all.
+
+        A member that refuses has failed, as it has for md where md copies.
+        """
+        array = self._array
+        try:
+            with array.whole_held(), self._copying:
+                self._refuse_if_pending()  # else the first copy may lack what a held write has
+                steps = [copy(array, *x, self._may_copy, self.kind) for x in extents]
+        except RefusedError as error:
+            array.report(error.member)
+            raise DriverError(f"array {array.name}: the {self.kind}: {error}") from error
+        copied, found = (sum(numbers) for numbers in zip((0, 0), *steps, strict=True))
+        return copied, found
+
+    def _may_copy(self) -> None:
+        self._refuse_if_stopped()
+        self._gate_check()
+
+    def _copy_below(self, hi: int) -> None:
+        limit, end = self._md_position(hi), self._md_position(self._end)
+        self._array.dir.write("sync_max", limit)
+        self._wait(limit)
+        done = self._array.dir.sync_completed_sectors
+        if done is not None and limit <= done < end:
+            return
+        self._refuse_if_stopped()
+        if limit < end and self.next_dirty(hi) < self._end:
+            raise DriverError(f"array {self._array.name}: md has ended the {self.kind} before {hi}")
+        self._finish()
+
+    def _to_the_last_piece(self, lo: int) -> None:
+        array = self._array
+        last = self._end - max(LAST_PIECE_SECTORS, array.geometry.chunk_sectors)
+        if last > lo:
+            self._copy_below(last)
+        array.freeze()
+        self._copy_held([array.geometry.array_range(max(lo, last), self._end)])
+        self._finished = True
+
+    def _to_the_end(self) -> None:
+        """The last stretch; md then sees recovered members as in sync."""
+        self._array.dir.write("sync_max", "max")
+        self._finish()
+
+    def _finish(self) -> None:
+        self._wait(None)
+        self._array.freeze()
+        self._finished = True
+        self._check_complete()
+
+    def _check_complete(self) -> None:
+        array = self._array
+        if self.kind in _BY_BITMAP:
+            complete = array.dir.resync_start_sectors is None
+        elif self.kind is SyncKind.RECOVER:
+            complete = all("in_sync" in m.dir.flags for m in self._array.recovering)
+        else:
+            complete = True
+        if not complete:
+            self._finished = False
+            raise DriverError(f"array {array.name}: md has ended the {self.kind} before its end")
+        if self.kind in _BY_BITMAP:
+            array.note_resynced()
+        elif self.kind is SyncKind.RECOVER:
+            array.note_copies_all(False)
+
+    def interrupt(self) -> None:
+        """The step under way, and any later one, raises; `stop` is to follow."""
+        self._stopping = True
+        self._array.freeze()
+        with self._copying:  # not for who waits for its hold: that may need what follows this
+            pass
+
+    def stop(self) -> None:
+        """Frozen: nothing is copied any more when it returns. Positions are the cluster's."""
+        self.interrupt()
+        self._array.syncing = False
+        self._array.write_pin()
+
+    def next_dirty(self, from_sectors: int) -> int:
+        """The next sync position with something to copy; the size of a member if none."""
+        if self._array.slot is None or not self.by_bitmap:
+            return min(from_sectors, self._end)
+        return next_dirty(self._array, from_sectors)
+
+    # --- waiting ------------------------------------------------------------------------------
+
+    def _wait(self, md_sectors: int | None) -> None:
+        """Until md is there (None: nowhere) or has ended. It drains before it says either."""
+        place = self._array.dir.path / "sync_completed"
+        fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            poller = select.poll()
+            poller.register(fd, select.POLLPRI | select.POLLERR)
+            while not self._is_at(md_sectors):
+                self._refuse_if_stopped()
+                self._refuse_if_pending()
+                os.pread(fd, 64, 0)  # or the poll tells of what was there before
+                if not self._is_at(md_sectors):
+                    poller.poll(LOOK_MS)
+        finally:
+            os.close(fd)
+
+    def _is_at(self, md_sectors: int | None) -> bool:
+        done = self._array.dir.sync_completed_sectors
+        running = self._array.dir.read("sync_action") == _ACTIONS[self.kind]
+        if md_sectors is None:
+            return not running
+        self._refuse_if_stopped()
+        return not running or (done is not None and done >= md_sectors)
+
+    def _refuse_if_stopped(self) -> None:
+        if self._stopping:
+            raise DriverError(f"array {self._array.name}: the {self.kind} was stopped")
+
+    def _refuse_if_pending(self) -> None:
+        if why := self._array.held_by_failure():
+            raise DriverError(
+                f"array {self._array.name}: failure pending: nothing is copied until the failed"
+                f" member was committed faulty and the array released ({why})"
+            )
+
+    def _flush(self) -> None:
+        for member in self._copied():
+            try:
+                fd = os.open(member.path, os.O_RDONLY | os.O_CLOEXEC)
+                try:
+                    os.fsync(fd)
+                finally:
+                    os.close(fd)
+            except OSError as error:
+                raise DriverError(
+                    f"array {self._array.name}: {member.path}: flush: {error.strerror}"
+                ) from None
+
+    # --- how much -----------------------------------------------------------------------------
+
+    def _copied(self) -> list[Attached]:
+        members = self._array.members.values()
+        return [m for m in members if m.entry.role >= 0 and not m.failed]
+
+    def _copies(self) -> int:
+        """On how many members each planned sector moves at the least."""
+        if self.kind is SyncKind.RECOVER:
+            return max(1, len(self._array.recovering))
+        geometry = self._array.geometry
+        return len(self._copied()) if geometry.level == 1 else geometry.copies
+
+    def _found(self) -> int:
+        """Sectors that differed since the last time it was asked."""
+        if self.kind not in LOOKING:
+            return 0
+        before, self._mismatched_sectors = self._mismatched_sectors, self._array.mismatched_sectors
+        return self._mismatched_sectors - before
+
+    def _moved(self) -> int:
+        return sum(m.dir.sectors_moved for m in self._counted())
+
+    def _counted(self) -> Iterable[Attached]:
+        return self._array.recovering if self.kind is SyncKind.RECOVER else self._copied()
+
+    def _planned(self, lo: int, hi: int, end_sectors: int) -> int:
+        """raid10 recovers by devices: the sectors of each; otherwise sectors of the array."""
+        slot = self._array.slot
+        if slot is not None and self.by_bitmap:
+            return slot.needed_sectors(self._at_sectors, end_sectors)
+        return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
+
+    def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
+        return self._array.geometry.copy_range(lo, hi)
+
+    def _md_position(self, position: int) -> int:
+        """md counts a recovery by device, all else by the array."""
+        if self.kind is SyncKind.RECOVER:
+            return position
+        return self._copy_range(0, position)[1]
+
+
+def next_dirty(array: KernelMembers, from_sectors: int) -> int:
+    """The next sync position that is to be copied by the bitmap; the size of a member if none."""
+    size = array.geometry.size_sectors
+    lo, _ = array.geometry.copy_range(from_sectors, size)
+    found = array.slot.next_needed(lo) if array.slot is not None else None
+    return size if found is None else max(from_sectors, array.geometry.sync_position(found))

@@ -1,0 +1,214 @@
+"""What the kernel's md tells of one array by itself: failures, and writes that it holds.
+
+Two threads an array, for either may wait long:
+
+* the watcher polls `state`, `unacknowledged_bad_blocks` and `errors` of each member, looks whether
+  its device is there, and tells each failure once. md notifies most of it at once; a look every
+  LOOK_MS catches the rest.
+* the responder answers a write-pending that came by itself (the first write, the end of a sync):
+  only of an array that was activated, and only after two samples SAMPLE_GAP_S apart in which
+  nothing was failed, in flight or being repeated. It writes `array_state` in a thread of its own
+  because whoever changes the array may wait for that very answer while holding md's lock.
+"""
+
+import contextlib
+import os
+import re
+import select
+import threading
+import weakref
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from mdcluster.core.model import DeviceId, Doubt
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.holds import KernelHolds
+from mdcluster.md.kernel.state import SAMPLE_GAP_S, Attached, status_of
+from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
+
+LOOK_MS: Final = 200
+_WELL: Final = {
+    "state": re.compile(rb"(?!.*(faulty|blocked))"),
+    "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
+    "errors": re.compile(rb"0\s*$"),
+}
+"""How the files of a member begin while nothing is wrong with it."""
+
+Report = Callable[[DeviceId, str, Doubt], None]
+"""Called in the watcher's thread, once for each failure, and once more if it comes into doubt:
+DriverEvents.member_failed."""
+
+
+class Watch:
+    """The two threads of one array, from `start` to `stop`."""
+
+    def __init__(self, array: KernelHolds, report: Report) -> None:
+        self._array = array
+        self._report = report
+        self._told: dict[DeviceId, Doubt] = {}
+        self._closing = threading.Event()
+        self._wrote = False
+        self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        weakref.finalize(self, _close, self._wake_r, self._wake_w)  # anybody may wake it until then
+        self._threads = [
+            threading.Thread(target=self._watch, name=f"watch {array.dir.name}", daemon=True),
+            threading.Thread(target=self._respond, name=f"answer {array.dir.name}", daemon=True),
+        ]
+
+    def start(self) -> None:
+        self._array.members_changed = self.wake
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self) -> None:
+        """Ask both to end; they do so at their next look."""
+        self._closing.set()
+        self.wake()
+
+    def wake(self) -> None:
+        """Look again now: the members have changed."""
+        with contextlib.suppress(OSError):
+            os.write(self._wake_w, b"w")
+
+    # --- failures ------------------------------------------------------------------------------
+
+    def _watch(self) -> None:
+        signs = _Signs(self._wake_r)
+        try:
+            while not self._closing.is_set():
+                if signs.seen(self._array.members) or self._told:
+                    self.look()
+                signs.wait()
+        finally:
+            signs.close()
+
+    def look(self) -> None:
+        """Tell what has failed since the last look."""
+        for member in self._array.members.values():
+            why, doubt = self._why_failed(member)
+            if not why:
+                self._told.pop(member.device, None)
+            elif self._told.get(member.device) != doubt:
+                self._told[member.device] = doubt
+                self._report(member.device, why, doubt)
+
+    def _why_failed(self, member: Attached) -> tuple[str, Doubt]:
+        """'' while it works, or while the failure is known by a commit."""
+        changes = member.changes
+        if member.failed or member.changing:
+            return "", Doubt.NONE
+        status = status_of(member)
+        errors = _corrected_errors(member)
+        gone = member.dir.is_gone and not self._array.read_only  # a spectator fails nobody's member
+        if member.failed or member.changes != changes:  # what was seen may be our own doing
+            return "", Doubt.NONE
+        if errors:
+            text = f"{errors} read error(s), which the kernel has answered by rewriting the blocks"
+            return text, Doubt.REWRITTEN
+        if status.faulty:
+            return "the kernel has set it faulty", Doubt.MISSED
+        if status.blocked or status.unacknowledged_errors:
+            return "a write failed, and is held", Doubt.NONE
+        if gone:  # md learns of it by the next access, and a spare has none
+            return "the device is gone", Doubt.NONE
+        return "", Doubt.NONE
+
+    # --- writes that wait ----------------------------------------------------------------------
+
+    def _respond(self) -> None:
+        while not self._closing.is_set():
+            try:
+                fd = os.open(self._array.dir.path / "array_state", os.O_RDONLY | os.O_CLOEXEC)
+            except OSError:
+                return  # the array is gone
+            try:
+                self._answer_until_gone(fd)
+            except (OSError, DriverError):
+                self._closing.wait(LOOK_MS / 1000)
+            finally:
+                os.close(fd)
+
+    def _answer_until_gone(self, fd: int) -> None:
+        poller = select.poll()
+        poller.register(fd, select.POLLPRI | select.POLLERR)
+        while not self._closing.is_set():
+            if os.pread(fd, 64, 0).startswith(b"write-pending") and self._array.activated:
+                self._answer()
+            poller.poll(LOOK_MS)
+
+    def _answer(self) -> None:
+        """The very first write finds nothing in flight: it need not wait for a second sample."""
+        if not self._calm_for(SAMPLE_GAP_S if self._wrote else 0.0):
+            return
+        self._array.answer()
+        self._wrote = True
+
+    def _calm_for(self, gap_s: float) -> bool:
+        """Two samples, this far apart; soon looked at again if they are not both calm."""
+        for wait_s in (gap_s, 0.0):
+            if not self._array.calm:
+                self._closing.wait(0.005)
+                return False
+            self._closing.wait(wait_s)
+        return True
+
+
+class _Signs:
+    """What costs little enough to be done five times a second for each array: the files of its
+    members are held open, and read only for whether all is well. wake_fd: ends a wait, too."""
+
+    def __init__(self, wake_fd: int) -> None:
+        self._wake_fd = wake_fd
+        self._members: Mapping[DeviceId, Attached] | None = None
+        self._devices: list[str] = []
+        self._files: dict[int, re.Pattern[bytes]] = {}
+        self._poller = self._new_poller()
+
+    def seen(self, members: Mapping[DeviceId, Attached]) -> bool:
+        """Whether any of them may have failed. `wait` ends for whatever comes after this."""
+        try:
+            if members is not self._members:
+                self.close()
+                self._open(members)
+            well = [text.match(os.pread(fd, READ_BYTES_MAX, 0)) for fd, text in self._files.items()]
+        except OSError:  # one is being taken out
+            self.close()
+            return True
+        return not all(well) or not all(map(os.path.exists, self._devices))
+
+    def _open(self, members: Mapping[DeviceId, Attached]) -> None:
+        for member in members.values():
+            self._devices.append(os.fspath(member.dir.block))
+            for name, text in _WELL.items():
+                fd = os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC)
+                self._files[fd] = text
+                self._poller.register(fd, select.POLLPRI | select.POLLERR)
+        self._members = members
+
+    def wait(self) -> None:
+        self._poller.poll(LOOK_MS)
+        with contextlib.suppress(OSError):
+            os.read(self._wake_fd, 64)
+
+    def close(self) -> None:
+        _close(*self._files)
+        self._members, self._devices, self._files = None, [], {}
+        self._poller = self._new_poller()
+
+    def _new_poller(self) -> select.poll:
+        poller = select.poll()
+        poller.register(self._wake_fd, select.POLLIN)
+        return poller
+
+
+def _close(*fds: int) -> None:
+    for fd in fds:
+        os.close(fd)
+
+
+def _corrected_errors(member: Attached) -> int:
+    """Read errors that md has answered by writing (raid1.c and raid10.c, fix_read_error)."""
+    try:
+        return member.dir.errors
+    except DriverError:
+        return 0

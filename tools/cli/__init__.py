@@ -1,0 +1,1 @@
+"""The command line of mdcadm: options, grammar, validation and help."""

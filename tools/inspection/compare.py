@@ -1,0 +1,131 @@
+"""``mdcinspect compare``: members of one array side by side, what differs, who wins and why."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mdcluster.metadata import examine
+from mdcluster.metadata.errors import ForeignError, Where
+from mdcluster.metadata.scan import ArrayMembers, Member, Scan
+from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, md_uuid
+from mdcluster.tools.inspection.report import (
+    Report,
+    Section,
+    absent_data,
+    absent_lines,
+    array_title,
+)
+from mdcluster.tools.inspection.standing import Standing, Verdict, problems_of, standing
+
+_OF_EACH: Final = frozenset({"device_uuid", "device_number", "device_role", "role", "checksum"})
+"""Of a superblock: what is meant to differ from member to member."""
+
+
+def compare(found: Scan) -> Report:
+    """One table of verdicts and one of differences for each array; more than one is a problem."""
+    report = Report(problems=problems_of(found))
+    for array in found.arrays:
+        judged, differing = standing(array), differences(array)
+        report.sections.append(_verdict_section(array, judged))
+        report.sections.append(_difference_section(array, differing))
+        report.data.append(_data(array, judged, differing))
+    for array in found.arrays[1:]:
+        first = found.arrays[0]
+        where = Where(array.freshest.path, SUPER_OFFSET_BYTES)
+        uuid, other = md_uuid(array.set_uuid), md_uuid(first.set_uuid)
+        text = f"member of array {uuid}, {first.freshest.path} is one of {other}"
+        report.problems.append(ForeignError(where, text, "members of one array can be compared"))
+    return report
+
+
+# --- what differs ---------------------------------------------------------------------
+
+
+def differences(array: ArrayMembers) -> dict[str, list[object]]:
+    """By field: the value on each member in order, for fields that are not equal on all."""
+    facts = [_facts(member) for member in array.members]
+    names = dict.fromkeys(name for one in facts for name in one)
+    table = {name: [one.get(name) for one in facts] for name in names}
+    return {name: row for name, row in table.items() if any(value != row[0] for value in row)}
+
+
+def _facts(member: Member) -> dict[str, object]:
+    assert member.superblock is not None
+    facts = examine.as_dict(member.superblock)
+    facts = {name: value for name, value in facts.items() if name not in _OF_EACH}
+    header = member.header
+    if header is not None:
+        facts |= {
+            "area.cluster_uuid": str(header.cluster_uuid),
+            "area.cluster_name": header.cluster_name.encode("utf-8", "replace").decode(),
+            "area.generation": header.generation,
+            "area.size_bytes": header.area.size_bytes,
+            "area.bitmap_chunk_sectors": header.bitmap_chunk_sectors,
+            "area.covered_sectors": header.covered_sectors,
+            "area.nodes": [node.name.encode("utf-8", "replace").decode() for node in header.nodes],
+        }
+    if member.superblock.guarded:
+        facts["newest_commit"] = list(member.newest_at)
+    return facts | {"device_size_bytes": member.size_bytes}
+
+
+# --- output ---------------------------------------------------------------------------
+
+
+def _verdict_section(array: ArrayMembers, judged: Standing) -> Section:
+    lines = (f"  {judged.rule}", *absent_lines(judged.absent))
+    rows = []
+    for member in array.all_members:
+        one, verdict = member.shown, judged.verdicts[member.path]
+        facts = (examine.device_role(one), str(one.events)) if one is not None else ("-", "-")
+        at = str(member.newest_at) if member.newest_at != (0, 0) and member.header else "-"
+        rows.append((member.path, *facts, at, verdict.word, verdict.why))
+    columns = ("MEMBER", "ROLE", "EVENTS", "NEWEST COMMIT", "VERDICT", "WHY")
+    return Section(array_title(array), lines, columns, tuple(rows))
+
+
+def _difference_section(array: ArrayMembers, differing: dict[str, list[object]]) -> Section:
+    if not differing:
+        return Section("  nothing else differs in superblocks and cluster areas")
+    columns = ("FIELD", *(member.path for member in array.members))
+    rows = tuple(
+        (name, *("-" if value is None else str(value) for value in values))
+        for name, values in differing.items()
+    )
+    return Section("  what differs:", (), columns, rows)
+
+
+def _data(
+    array: ArrayMembers, judged: Standing, differing: dict[str, list[object]]
+) -> dict[str, object]:
+    return {
+        "array_uuid": md_uuid(array.set_uuid),
+        "rule": "events" if judged.newest is None else "commits",
+        "rule_text": judged.rule,
+        "members": [_member_data(one, judged.verdicts[one.path]) for one in array.all_members],
+        "absent": absent_data(judged.absent),
+        "differences": [
+            {
+                "field": name,
+                "values": [
+                    {"device": member.path, "value": value}
+                    for member, value in zip(array.members, values, strict=True)
+                ],
+            }
+            for name, values in differing.items()
+        ],
+    }
+
+
+def _member_data(member: Member, verdict: Verdict) -> dict[str, object]:
+    one, device = member.shown, member.device_uuid
+    assert device is not None
+    term, seq = member.newest_at
+    return {
+        "device": member.path,
+        "device_uuid": md_uuid(device),
+        "device_role": None if one is None else examine.device_role(one),
+        "events": None if one is None else one.events,
+        "newest": {"term": term, "seq": seq},
+        **verdict._asdict(),
+    }

@@ -1,0 +1,251 @@
+"""What each member of an array is worth, and why: the one answer that all views of mdcinspect give.
+
+The rules are the daemon's. Of a cluster's array the newest commit on any member counts, whatever
+the superblocks say: it tells which members are in sync, and one that shows nothing as new is
+refused as an old copy (`members/area.py`, `core/leader/preparing.py`). Of a plain array the events
+count,
+as for mdadm and for `--adopt` (`metadata/scan.py`). Until a resync is done only the first member of
+those with the same data is read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from mdcluster.core import model
+from mdcluster.core.model import MemberState
+from mdcluster.core.rules.geometry import copy_orders
+from mdcluster.metadata.errors import ForeignError, ForkedError, MetadataError, StaleError, Where
+from mdcluster.metadata.scan import EVENT_MARGIN, ArrayMembers, Member, Scan
+from mdcluster.metadata.superblock import (
+    FEATURE_RECOVERY,
+    MAX_DEVS,
+    ROLE_JOURNAL,
+    ROLE_MAX,
+    SUPER_OFFSET_BYTES,
+    Superblock,
+)
+from mdcluster.tools.inspection import commits
+
+CUT_SHORT: Final = "cut short: part of its data is missing"
+_IN_SYNC: Final = frozenset({"wins", "resyncing", "damaged"})
+_MIRRORS: Final = frozenset({1, 10})
+
+
+class Verdict(NamedTuple):
+    """What a member is worth. wins: its data are read."""
+
+    wins: bool
+    word: str
+    why: str
+
+    @property
+    def in_sync(self) -> bool:
+        """Whether it has the array's data, as far as a resync has come: its bitmaps count."""
+        return self.word in _IN_SYNC
+
+
+class Absent(NamedTuple):
+    """A member that was not given. device: None where only its role is known."""
+
+    device: str | None
+    role: int
+    state: str
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """rule: in words. newest: the commit that decides, None if the events do. verdicts: by path.
+    absent: who may know better than those given."""
+
+    rule: str
+    newest: commits.Commit | None
+    verdicts: dict[str, Verdict]
+    absent: tuple[Absent, ...]
+    problems: tuple[MetadataError, ...]
+
+
+def standing(array: ArrayMembers) -> Standing:
+    """Judge the members of one array, as they were read with their rings."""
+    newest = _deciding(array)
+    if newest is None:
+        return _by_events(array)
+    at = newest.record.at
+    rule = (
+        f"the newest commit {at}, on {newest.where}, says who is in sync; "
+        "the cluster goes by what a quorum of voters has stored, which is that or newer"
+    )
+    firsts = _first_copies(newest)
+    verdicts = {
+        one.path: _by_commit(one, newest, firsts, array.least_at) for one in array.all_members
+    }
+    absent = [Absent(m.device, m.role, m.state) for m in commits.missing_members(array, newest)]
+    problems = _outdated(array.all_members, verdicts)
+    return Standing(rule, newest, verdicts, tuple(absent), tuple(problems))
+
+
+def problems_of(found: Scan) -> list[MetadataError]:
+    """What is wrong with the devices, and who is out of date."""
+    outdated = [problem for array in found.arrays for problem in standing(array).problems]
+    return [*found.problems, *outdated]
+
+
+# --- a cluster's array ----------------------------------------------------------------
+
+
+def _deciding(array: ArrayMembers) -> commits.Commit | None:
+    """The newest commit, if it is known, not only that some superblock bears its stamp."""
+    newest, top = commits.newest_commit(array), array.freshest.superblock
+    if newest is None or newest.array is None or top is None or not top.guarded:
+        return None
+    return newest if newest.record.at == array.newest_at else None
+
+
+def _first_copies(newest: commits.Commit) -> frozenset[int] | None:
+    """The roles that are read while members may differ; None if they are equal."""
+    state = newest.array
+    assert state is not None
+    if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
+        return None
+    roles = frozenset(member.role for member in state.in_sync)
+    return _read_of(state.level, state.layout, state.raid_disks, roles)
+
+
+def _read_of(level: int, layout: int, raid_disks: int, roles: frozenset[int]) -> frozenset[int]:
+    """Of each set of copies the first role there is."""
+    if level not in _MIRRORS or not 0 < raid_disks <= MAX_DEVS:
+        return roles
+    orders = copy_orders(level, layout, raid_disks)
+    found = ([role for role in order if role in roles] for order in orders)
+    return frozenset(one[0] for one in found if one)
+
+
+def _by_commit(
+    member: Member,
+    newest: commits.Commit,
+    firsts: frozenset[int] | None,
+    least_at: tuple[int, int],
+) -> Verdict:
+    known, at = commits.state_of(member, newest), newest.record.at
+    if known is None:
+        return Verdict(False, "removed", f"commit {at} does not know this device: it was removed")
+    if known.state is MemberState.FAULTY:
+        return Verdict(False, "faulty", f"commit {at} says it failed; its data are not used")
+    if member.newest_at < least_at:
+        return Verdict(
+            False,
+            "behind",
+            f"its newest commit is {member.newest_at}: written again if {at} was not yet written "
+            "to every member, else an old copy, refused without --force",
+        )
+    if known.state is MemberState.SPARE:
+        return Verdict(False, "spare", f"commit {at} gives it no role; it has no data")
+    if known.state is MemberState.RECOVERING:
+        text = f"commit {at} has it recovered up to sector {known.recovery_sectors}; not read"
+        return Verdict(False, "recovering", text)
+    return _in_sync(member, known, newest, firsts)
+
+
+def _in_sync(
+    member: Member, known: model.Member, newest: commits.Commit, firsts: frozenset[int] | None
+) -> Verdict:
+    one, at, state = member.superblock, newest.record.at, newest.array
+    assert state is not None
+    text = f"in sync by commit {at}"
+    if one is None:
+        unread = "so it has the data; its superblock cannot be read: keep it as it is"
+        why = f"{text}, {unread if member.cut_short is None else f'but {CUT_SHORT}'}"
+        return Verdict(False, "damaged", why)
+    if firsts is not None and known.role not in firsts:
+        done = state.resync_sectors
+        upto = "but for what the bitmaps say" if done is None else f"up to sector {done}"
+        why = f"{text}, but a resync is not done: equal {upto}, the rest is copied to it"
+        return Verdict(False, "resyncing", why)
+    if (one.term, one.seq) < member.newest_at:
+        text += "; its superblock is older than its rings, and is written again"
+    return Verdict(True, "wins", text)
+
+
+def _outdated(members: Iterable[Member], verdicts: dict[str, Verdict]) -> Iterator[MetadataError]:
+    """Nobody is told to have a member copied over while the one with the data is damaged."""
+    damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
+    advice = (
+        "keep it until the damaged one is seen to" if damaged else "re-add it to have it copied"
+    )
+    for member in members:
+        verdict = verdicts[member.path]
+        where = Where(member.path, SUPER_OFFSET_BYTES)
+        if verdict.word == "faulty":
+            yield StaleError(where, verdict.why, advice)
+        elif verdict.word == "behind":
+            yield StaleError(where, verdict.why)
+        elif verdict.word == "removed":
+            yield ForeignError(where, verdict.why, "it may be wiped, or added again")
+
+
+# --- a plain one, or one whose commits cannot be read -----------------------------------
+
+
+def _by_events(array: ArrayMembers) -> Standing:
+    top = array.freshest.superblock
+    assert top is not None
+    rule = (
+        f"the highest events win, {top.events} on {array.freshest.path}; one behind is as good, "
+        "and the roles are what that member says"
+    )
+    verdicts = {one.path: _by_superblock(array, one, top) for one in array.members}
+    for one in array.damaged:
+        verdicts[one.path] = _without_superblock(one, top)
+    return Standing(rule, None, verdicts, tuple(_active_elsewhere(array, top)), array.outdated)
+
+
+def _active_elsewhere(array: ArrayMembers, top: Superblock) -> Iterator[Absent]:
+    """Who has a role by the freshest superblock; that one may be of a half that was left behind."""
+    here = {one.shown.dev_number for one in array.all_members if one.shown is not None}
+    for number, role in enumerate(top.dev_roles):
+        if role <= ROLE_MAX and number not in here:
+            yield Absent(None, role, "active")
+
+
+def _without_superblock(member: Member, top: Superblock) -> Verdict:
+    if member.cut_short is None:
+        return Verdict(False, "unknown", "its superblock cannot be read")
+    newer = member.cut_short.events > top.events + EVENT_MARGIN
+    return Verdict(False, "damaged", CUT_SHORT + ("; what is left is the newest" if newer else ""))
+
+
+def _by_superblock(array: ArrayMembers, member: Member, top: Superblock) -> Verdict:
+    one = member.superblock
+    assert one is not None
+    forks = [problem for problem in array.outdated if isinstance(problem, ForkedError)]
+    mine = [problem for problem in array.outdated if problem.where.path == member.path]
+    if forks and (member is array.freshest or (mine and mine[0] in forks)):
+        other = forks[0].where.path if member is array.freshest else array.freshest.path
+        text = f"it and {other} say of each other that they have failed"
+        return Verdict(False, "forked", f"{text}; {forks[0].advice}")
+    if mine:
+        word = "behind" if one.events + EVENT_MARGIN < top.events else "out"
+        return Verdict(False, word, mine[0].what)
+    if one.role == ROLE_JOURNAL:
+        return Verdict(False, "spare", "a write journal: it may hold writes that no member has yet")
+    if one.role > ROLE_MAX:
+        return Verdict(False, "spare", "it has no role, so no data")
+    if one.feature_map & FEATURE_RECOVERY:
+        text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
+        return Verdict(False, "recovering", f"{text}; not read")
+    if not top.in_sync and one.role not in _read_first(array, top):
+        text = f"a resync is not done: equal up to sector {top.resync_offset_sectors}, the rest is"
+        if top.unclean:
+            text = "equal if the array is in use; if its host went down, what may differ is"
+        return Verdict(False, "resyncing", f"{text} copied to it")
+    return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
+
+
+def _read_first(array: ArrayMembers, top: Superblock) -> frozenset[int]:
+    """While a resync is not done, by what is here."""
+    found = [member.superblock for member in array.usable]
+    ready = [one for one in found if one is not None and not one.feature_map & FEATURE_RECOVERY]
+    roles = frozenset(one.role for one in ready if one.role <= ROLE_MAX)
+    return _read_of(top.level, top.layout, top.raid_disks, roles)

@@ -1,0 +1,1 @@
+"""The commands of mdcadm that keep running: --watch, --events, --monitor."""
