@@ -15,9 +15,16 @@ def names() -> list[str]:
     return sorted(path.stem for path in FOLDER.glob("*.json"))
 
 
+def _closed(node):
+    """Readers must accept unknown fields; our own output must have none that is undocumented."""
+    if "properties" in node and "type" in node:
+        node.setdefault("additionalProperties", False)
+    return node
+
+
 def check(name: str, document: object) -> None:
     """AssertionError with all that does not fit `docs/json/NAME.json`."""
-    schema = json.loads((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
+    schema = json.loads((FOLDER / f"{name}.json").read_text(encoding="utf-8"), object_hook=_closed)
     Draft202012Validator.check_schema(schema)
     errors = Draft202012Validator(schema).iter_errors(document)
     found = [f"{error.json_path}: {error.message[:300]}" for error in errors]

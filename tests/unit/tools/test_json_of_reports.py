@@ -70,7 +70,7 @@ def test_alerts(alert: Alert) -> None:
 def test_every_field_of_an_event_is_described() -> None:
     """All facts that are told anywhere in the daemon, by their names in the source."""
     facts = {"late_ms", "was", "gap_ms", "what", "by", "start", "version"}
-    for file in (ROOT / "mdcluster/core").glob("*.py"):
+    for file in (ROOT / "mdcluster/core").rglob("*.py"):
         for call in re.findall(r"notify\(\s*([^()]*(?:\([^()]*\)[^()]*)*)\)", file.read_text()):
             facts |= set(re.findall(r"\b(\w+)=", call))
     facts -= {"key"}  # told as the array
@@ -95,7 +95,17 @@ def test_each_schema_is_listed_and_says_what_it_is_about(name: str) -> None:
     assert schema["title"].startswith(("mdcadm ", "mdcinspect ", "a line of mdcadm "))
     listed = (schemas.FOLDER / "README.md").read_text()
     assert f"({name}.json)" in listed or name.startswith("mdcinspect-")
-    assert [where for where, one in _objects(schema, "") if one["additionalProperties"]] == []
+
+
+@pytest.mark.parametrize("name", schemas.names())
+def test_published_schemas_allow_added_fields(name):
+    schema = json.loads((schemas.FOLDER / f"{name}.json").read_text())
+    assert [where for where, one in _objects(schema, "") if "additionalProperties" in one] == []
+
+
+def test_our_own_output_may_not_have_an_undocumented_field():
+    with pytest.raises(AssertionError, match="surprise"):
+        schemas.check("change", {"results": [], "surprise": 1})
 
 
 def _objects(schema: Any, where: str) -> list[tuple[str, dict[str, Any]]]:
