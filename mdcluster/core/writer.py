@@ -12,6 +12,7 @@ from mdcluster.core.ledger import without_gone
 from mdcluster.core.messages import BeatAck, Consult, Propose
 from mdcluster.core.model import (
     CLUSTER_KEY,
+    ArrayId,
     ArrayState,
     Checkpoint,
     ClusterState,
@@ -21,11 +22,10 @@ from mdcluster.core.model import (
     HandOver,
     Life,
     NodeId,
-    SetPaused,
-    SetReadonly,
     Stamp,
     StartArray,
 )
+from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import birth
 
 if TYPE_CHECKING:
@@ -144,8 +144,8 @@ class Writer:
         of the commits; False if it needs none."""
         if isinstance(ask.change, HandOver):
             return self._begin_hand_over(ask.change)
-        if isinstance(ask.change, SetPaused | SetReadonly) and ask.change.on:
-            array = ask.change.array
+        if Policy.STOPS_SYNC in policy_of(ask.change):
+            array = ArrayId(track.key)
             if self._node.keeper.rest(array, lambda: self._rested(track, ask)):
                 return True
         return self._node.preparing.start(track, ask)

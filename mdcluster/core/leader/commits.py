@@ -52,28 +52,20 @@ from mdcluster.core.model import (
     ArrayId,
     ArrayState,
     Change,
-    Checkpoint,
     ClusterChange,
     ClusterState,
     DeviceId,
     Entry,
-    EraseDevice,
-    FailMember,
     ForgetArray,
     Gone,
     Life,
     MarkMembers,
     NodeId,
     ReleaseArray,
-    SetPaused,
-    SetRaidDisks,
-    SetReadonly,
-    SetSize,
     StartArray,
-    StopArray,
-    StopLooking,
 )
 from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.writer import Writer
 
 HERITAGE_MAX = 8
@@ -257,7 +249,8 @@ class Commits:
             if why := self.evaluation.unsettled(track, ask.change):
                 self._settle(track, "waiting", why)  # the proposer asks again
                 continue
-            refusal = "" if _is_probed(ask.change) else self.evaluation.refusal(track, ask)
+            probed = Policy.PROBE_FIRST in policy_of(ask.change)
+            refusal = "" if probed else self.evaluation.refusal(track, ask)
             if refusal:
                 self._settle(track, "refused", refusal)
             elif why := self.evaluation.too_early(track, ask.change):
@@ -299,7 +292,7 @@ class Commits:
             self._settle(track, "refused", result.why)
             return False
         before = state_of(track)
-        if result is before and not _may_be_undone(ask.change):
+        if result is before and Policy.RECORD_NOOP not in policy_of(ask.change):
             if isinstance(before, ArrayState) and before.released:
                 track.ask, track.leaving = None, [*track.leaving, ask][-QUEUE_MAX:]
             else:
@@ -307,7 +300,7 @@ class Commits:
             return True
         ask.force = ask.force and result is not before  # nothing is overruled by it
         recent = track.committed.recent if track.committed else ()
-        if not isinstance(ask.change, Checkpoint | MarkMembers):  # nobody else asks for those
+        if Policy.UNTRACKED not in policy_of(ask.change):
             recent = (*recent, *self._heritage(ask.change), ask.proposal)[-RECENT_MAX:]
         stamp = self._ledger.stamp(track.key).next(self._ledger.term)
         if isinstance(result, ArrayState) and result.released:
@@ -654,11 +647,6 @@ class Commits:
                 self._send_release(track, node)
 
 
-def _is_probed(change: Change) -> bool:
-    """A failure that a node saw: whether the last good member goes is asked after the probe."""
-    return isinstance(change, FailMember) and change.seen_by is not None
-
-
 def _comes_too_late(ask: Ask, track: Track) -> bool:
     """Whether it still waits for its turn as the array is forgotten."""
     return ask in track.queue and not isinstance(ask.change, ReleaseArray)
@@ -671,15 +659,6 @@ def _removed(
     if not (isinstance(before, ArrayState) and isinstance(after, ArrayState)):
         return frozenset()
     return frozenset(m.device for m in before.members if after.member(m.device) is None)
-
-
-def _may_be_undone(change: Change) -> bool:
-    """What is put on record even if it changes nothing: or a late retry of it would be another one,
-    done to what somebody else has made of the array meanwhile. And what is for the record alone."""
-    if isinstance(change, FailMember):
-        return change.seen_by is None
-    lasting = StartArray | StopArray | SetPaused | SetReadonly | StopLooking | SetRaidDisks
-    return isinstance(change, lasting | SetSize | EraseDevice | MarkMembers)
 
 
 def key_of(change: Change) -> str:

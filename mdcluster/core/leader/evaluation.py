@@ -14,12 +14,9 @@ from mdcluster.core.membership import Membership
 from mdcluster.core.model import (
     CLUSTER_KEY,
     ZERO,
-    AddVoter,
     AdoptArray,
     ArrayChange,
     ArrayState,
-    BeginSync,
-    BindVoter,
     Change,
     Checkpoint,
     ClusterState,
@@ -30,17 +27,14 @@ from mdcluster.core.model import (
     HandOver,
     Life,
     RemoveMember,
-    RemoveVoter,
-    Reshape,
-    SetPaused,
-    SetReadonly,
-    SetSize,
     Stamp,
     StartArray,
+    VoterChange,
 )
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import change_voters, forget_array
 
 
@@ -73,7 +67,7 @@ class Evaluation:
         if isinstance(change, AdoptArray):
             serial = last_serial(self._ledger.cluster, change.array)
             change = replace(change, state=replace(change.state, last_serial=serial))
-        if isinstance(change, AddVoter | RemoveVoter | BindVoter):
+        if isinstance(change, VoterChange):
             assert isinstance(state, ClusterState)
             return change_voters(state, change)
         if isinstance(change, ForgetArray):
@@ -124,7 +118,8 @@ class Evaluation:
             about = self._tracks().get(change.array)
             early = about is not None and self._may_use(about, change.device)
         else:
-            early = isinstance(change, Reshape) and not all(c.is_mark for c in track.open)
+            unapplied = not all(c.is_mark for c in track.open)
+            early = unapplied and Policy.NEEDS_APPLIED in policy_of(change)
         if not early or about is None or about.committed is None:
             return ""
         name = about.committed.state.name
@@ -219,8 +214,9 @@ class Evaluation:
         Quorums of two sets in a row meet, those of the next but one need not: without this an
         entry could be lost that only some of the first set have (docs/adr/0008).
         """
-        if not isinstance(change, AddVoter | RemoveVoter | BindVoter):
+        if Policy.CHANGES_VOTERS not in policy_of(change):
             return ""
+        assert isinstance(change, VoterChange)
         voters = change_voters(state, change)
         if isinstance(voters, Refused) or voters == state:
             return ""
@@ -243,7 +239,7 @@ class Evaluation:
         self, state: ArrayState | None, changes: Iterable[Change]
     ) -> tuple[Checkpoint, ...]:
         """How far a pass has come that these changes may end: it goes on from there later."""
-        ends = any(isinstance(x, SetPaused | SetReadonly | EndLife) for x in changes)
+        ends = any(Policy.SAVES_CHECKPOINT in policy_of(x) for x in changes)
         found = self._progress(state) if state is not None and ends else None
         return (found,) if found is not None else ()
 
@@ -271,15 +267,14 @@ def _between_sizes(state: ArrayState | None, change: Change) -> str:
     """Two sizes at once are as many as an array can have, and only while it is written."""
     if state is None or state.former_sectors is None:
         return ""
-    shuts = isinstance(change, SetReadonly) and change.on
-    if not (shuts or isinstance(change, SetSize | BeginSync)):
+    if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
         return ""
     return f"{state.name}: waits until every node has its new size"
 
 
 def _among_bits(state: ArrayState | None, change: Change) -> str:
     """What dead nodes left behind is resynced before an array is still: see arrays.py."""
-    stills = isinstance(change, SetPaused | SetReadonly) and change.on
+    stills = Policy.STOPS_SYNC in policy_of(change)
     if not stills or state is None or not has_bits_of_others(state):
         return ""
     return f"{state.name}: waits until the bits that dead nodes left behind are resynced"

@@ -14,19 +14,14 @@ from mdcluster.core.model import (
     AdoptArray,
     ArrayChange,
     ArrayState,
-    EndLife,
-    FailMember,
-    LeaveRunner,
-    ReleaseArray,
     SyncKind,
 )
 from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
 EVENTS_MAX = 1 << 63
 """An adopted array's events leave this cluster as many terms as it can ever use."""
-
-_WHILE_RELEASED = (ReleaseArray, FailMember, EndLife, LeaveRunner)
 
 
 def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
@@ -89,6 +84,6 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
 
 def release_refusal(state: ArrayState, change: ArrayChange) -> str:
     """Why a change of a released array is refused ('' if it is not released, or can be made)."""
-    if not state.released or isinstance(change, _WHILE_RELEASED):
+    if not state.released or Policy.ALLOWED_IF_RELEASED in policy_of(change):
         return ""
     return f"{state.name} is being released: mdcadm --why tells what that waits for"

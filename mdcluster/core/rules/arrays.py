@@ -79,6 +79,7 @@ from mdcluster.core.rules.passes import (
     stop_looking,
     without_looking,
 )
+from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import inherit, replacement_for
 from mdcluster.core.rules.reshape import set_raid_disks, set_size, settle_size
 from mdcluster.core.rules.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
@@ -179,12 +180,11 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
 
 # --- still ---------------------------------------------------------------------------------------
 
-_STIRS = (BeginSync, ReAddMember, ReplaceMember, SetRaidDisks, SetSize)
 _BITS_FIRST = "the bits that dead nodes left behind are being resynced; try again when that is done"
 
 
 def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
-    if not (state.still and isinstance(change, _STIRS)):
+    if not (state.still and Policy.NEEDS_SYNC in policy_of(change)):
         return ""
     if state.readonly:
         return f"{state.name} is read-only: nothing is copied in it; make it --readwrite first"

@@ -1,0 +1,33 @@
+"""Every kind of change has its row in the tables that decide about it."""
+
+from typing import get_args
+
+from mdcluster.core import model
+from mdcluster.core.rules import arrays
+from mdcluster.core.rules.policy import POLICIES, Policy, policy_of
+
+
+def kinds_with(flag):
+    return {kind for kind, row in POLICIES.items() if isinstance(row, Policy) and flag in row}
+
+
+def test_every_change_has_a_policy():
+    assert set(POLICIES) == set(get_args(model.Change))
+
+
+def test_every_change_of_an_existing_array_has_a_handler():
+    founding = {model.CreateArray, model.AdoptArray}
+    assert set(arrays._HANDLERS) == set(get_args(model.ArrayChange)) - founding
+
+
+def test_no_voter_change_or_reshape_skips_its_wait():
+    assert kinds_with(Policy.CHANGES_VOTERS) == set(get_args(model.VoterChange))
+    assert kinds_with(Policy.NEEDS_APPLIED) >= set(get_args(model.Reshape))
+
+
+def test_rows_that_depend_on_a_field():
+    for kind in (model.SetPaused, model.SetReadonly):
+        assert Policy.STOPS_SYNC in policy_of(kind("x", True))
+        assert Policy.STOPS_SYNC not in policy_of(kind("x", False))
+    assert Policy.PROBE_FIRST in policy_of(model.FailMember("x", "d", "EIO", seen_by="a"))
+    assert Policy.PROBE_FIRST not in policy_of(model.FailMember("x", "d", "--fail"))
