@@ -22,6 +22,9 @@ from mdcluster.mesh.resolve import resolve
 from mdcluster.mesh.roster import Link, Roster, Session
 from mdcluster.mesh.tcp import NO_END, End, ends_of
 
+EAGER_S = 60.0
+"""No long backoff for this long after a session is lost: the peer's fence delay is running."""
+
 _EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
@@ -188,12 +191,15 @@ class Dial:
 
 async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
     """Hold one connection on ``link`` whenever it is for us to dial; until cancelled."""
-    misses = 0
+    misses, eager_until_s = 0, 0.0
+    now_s = asyncio.get_running_loop().time
     while True:
         await link.peer.may_dial.wait()
         useful = await _dial_once(mesh, link, source, misses)
         misses = 0 if useful else misses + 1
-        await _pause(mesh.limits, link, misses)
+        if useful:
+            eager_until_s = now_s() + EAGER_S
+        await _pause(mesh.limits, link, min(misses, 2) if now_s() < eager_until_s else misses)
 
 
 async def _dial_once(mesh: Host, link: Link, source: str, attempt: int) -> bool:

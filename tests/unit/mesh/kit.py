@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import ipaddress
 import itertools
 import logging
+import struct
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -166,11 +168,20 @@ async def laboratory() -> AsyncIterator[Lab]:
 
 
 def established(*nodes: Node) -> int:
-    """TCP connections to the nodes' ports that the kernel holds as established."""
-    ports = {port for node in nodes for port in node.ports}
+    """TCP connections to the nodes' addresses that the kernel holds as established.
+
+    The port alone is not enough: another process may use the same one on another loopback address.
+    """
+    ends = {_proc_address(*address) for node in nodes for address in node.mesh.addresses}
     count = 0
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         for row in Path(table).read_text().splitlines()[1:]:
             _, local, _, state = row.split()[:4]
-            count += state == "01" and int(local.rsplit(":", 1)[1], 16) in ports
+            count += state == "01" and local in ends
     return count
+
+
+def _proc_address(host: str, port: int) -> str:
+    """As /proc/net/tcp prints it: 32-bit words in host byte order."""
+    words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"

@@ -121,6 +121,14 @@ async def test_a_broken_connection_is_noticed_and_made_again() -> None:
         await eventually(lambda: established(a, b) == 1)
 
 
+async def test_a_port_in_use_on_another_address_is_not_counted_as_a_link() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        async with laboratory() as lab:
+            node = await lab.node(1, hosts=("127.0.0.9",), ports=(other.getsockname()[1],))
+            with socket.create_connection(other.getsockname()):
+                assert established(node) == 0
+
+
 async def test_two_links_and_one_cut() -> None:
     hosts = ("127.0.0.1", "127.0.0.2")
     async with laboratory() as lab:
