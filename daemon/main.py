@@ -39,7 +39,7 @@ EPILOG = """\
 signals:
   SIGTERM, SIGINT  hand over, stop the arrays, say goodbye, exit; the kernel's arrays
                    that are in use run on, and wait for the next daemon
-  SIGHUP           read clusterips and the speed of resyncs again (a file with mistakes is not used)
+  SIGHUP           read clusterips, [resync] and [timing] again (a file with errors is not used)
 
 exit codes:
   0 stopped in order          1 mistakes in the configuration, a self-test that fails
@@ -81,6 +81,11 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="try on loop devices whether this kernel's md behaves as needed, end (as root)",
     )
+    made.add_argument(
+        "--reset-timing",
+        action="store_true",
+        help="ignore the cluster's stored timings; stop every daemon first, then use it on all",
+    )
     made.add_argument("--json", action="store_true", help="with --self-test: as JSON")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
@@ -108,7 +113,7 @@ def main(argv: list[str] | None = None) -> int:
 
     take_resources()
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
-    place = Place(settings, Path(args.clusterips), file, line, read_settings)
+    place = Place(settings, Path(args.clusterips), file, line, read_settings, args.reset_timing)
     try:
         return asyncio.run(_serve(Service(place, SystemdNotifier())))
     except Exception as error:  # a bug has an exit code, too; Python's own says: wrong files

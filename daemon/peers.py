@@ -55,7 +55,7 @@ class Peers:
 
     def _up(self, peer: Hello) -> None:
         self._met(NodeId(peer.node), peer.name)
-        self._runtime.peer_up(peer.node, peer.boot_id, peer.name, peer.boot_count)
+        self._runtime.peer_up(peer.node, peer.boot_id, peer.name, peer.boot_count, peer.versions[1])
 
     def _owner(self, node: str) -> str:
         """The name that this UUID is bound to."""
@@ -64,6 +64,10 @@ class Peers:
 
     def _say_formed(self) -> None:
         self._say(dataclasses.replace(self._hello, formed=self._runtime.formed))
+
+    def amend(self, change: Callable[[Hello], Hello]) -> None:
+        """Change the HELLO that new connections get."""
+        self._say(change(self._hello))
 
     def _say(self, hello: Hello) -> None:
         self._hello = hello

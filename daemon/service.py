@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 
 from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_cluster_file
@@ -22,7 +23,15 @@ from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import StateLock, keep, load_or_create
 from mdcluster.config.settings import Settings
 from mdcluster.control.server import ControlServer
-from mdcluster.core.events import LimitsChanged, Line, LinesChanged, ShutdownAsked, Tick
+from mdcluster.core.events import (
+    LimitsChanged,
+    Line,
+    LinesChanged,
+    ShutdownAsked,
+    Tick,
+    TimingChanged,
+)
+from mdcluster.core.features import FIRST_LEVEL, LEVEL
 from mdcluster.core.model import (
     ArrayId,
     ArrayState,
@@ -39,6 +48,7 @@ from mdcluster.daemon.host import doubts
 from mdcluster.daemon.mdstat import MdstatCopy
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.sdnotify import SystemdNotifier
+from mdcluster.daemon.timings import READ_AT_START, current_hello, starting_timing, with_live_timing
 from mdcluster.fence.build import check_names, providers
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.process import ProcessLock, alone
@@ -64,7 +74,7 @@ from mdcluster.workers import told_of_threads
 
 log = logging.getLogger("mdcluster.daemon")
 
-PROTOCOL_VERSIONS = (2, 2)
+PROTOCOL_VERSIONS = (FIRST_LEVEL, LEVEL)
 """Lowest and highest spoken; tests/unit/wire/test_formats.py knows when to raise them."""
 CONTROL_SOCKET = "control.sock"
 STOP_DEADLINE_S = 5.0
@@ -82,6 +92,7 @@ class Place:
     cluster_file: ClusterFile
     line: NodeLine
     read_settings: Callable[[], Settings] = Settings
+    reset_timing: bool = False
 
 
 class Service:
@@ -129,7 +140,7 @@ class Service:
             self.reload()
 
     def reload(self) -> str:
-        """Read clusterips and the settings of resyncs again; returns what else takes a restart.
+        """Read clusterips, [resync] and [timing] again; returns what else takes a restart.
 
         ConfigError: one of the files is wrong; nothing is taken of either.
         """
@@ -152,6 +163,8 @@ class Service:
         self._peers.change(new, line)
         self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
         self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
+        if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
+            self._runtime.feed(TimingChanged(settings.timing))
         log.info("%s was read again: %d nodes", place.clusterips, len(new.nodes))
         if not others:
             return ""
@@ -205,6 +218,7 @@ class Service:
         inherited = await driver.inherit(known)
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
+        settings = with_live_timing(settings, node)
         members = Members(
             me.node,
             gate,
@@ -292,7 +306,7 @@ class Service:
     def _enter_start(self, store: Store) -> None:
         """Count this start; remember the longest lease that may be out, the old or the new."""
         starts = store.memory.start.starts + 1
-        lease_ms = max(store.lease_before_ms, self._settings.timing.lease_ms)
+        lease_ms = max(store.lease_before_ms, starting_timing(self._settings, store).lease_ms)
         store.append([StartRecord(starts, lease_ms)])
 
     def _forget_old_lease_later(self, runtime: Runtime, start: int, before_ms: int) -> None:
@@ -315,7 +329,7 @@ class Service:
         return Node(
             me,
             place.line.name,
-            settings.timing,
+            starting_timing(settings, store),
             _core_lines(place.cluster_file),
             place.cluster_file.digest(),
             secrets.randbits(64),
@@ -332,6 +346,9 @@ class Service:
             start=memory.start.starts,
             inherited=inherited,
             outlives=driver.outlives_daemon,
+            configured_timing=settings.timing,
+            reset_timing=place.reset_timing,
+            version=VERSION,
         )
 
     def _runtime_of(
@@ -367,7 +384,10 @@ class Service:
         )
         self._observer.name(me.node, place.line.name)
         met = self._observer.name
-        return Peers(hello, place.cluster_file, place.line, runtime, node.view, met)
+        current = partial(current_hello, node)
+        peers = Peers(current(hello), place.cluster_file, place.line, runtime, node.view, met)
+        runtime.on_cluster = partial(peers.amend, current)
+        return peers
 
     async def _open_doors(
         self,
@@ -515,8 +535,10 @@ def _core_lines(file: ClusterFile) -> tuple[Line, ...]:
 
 def _changed(old: Settings, new: Settings) -> list[str]:
     """The parts of the settings that differ and are read at the start only."""
-    names = (field.name for field in dataclasses.fields(Settings) if field.name != "resync")
-    return [name for name in names if getattr(old, name) != getattr(new, name)]
+    online = ("resync", "timing", "level_2_timing")
+    names = [field.name for field in dataclasses.fields(Settings) if field.name not in online]
+    names += [f"timing.{name}" for name in READ_AT_START]
+    return [name for name in names if attrgetter(name)(old) != attrgetter(name)(new)]
 
 
 def _sync_limits(settings: Settings) -> SyncLimits:

@@ -10,7 +10,7 @@ from mdcluster.control.arrays import Waiting
 from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, WhyData
 from mdcluster.tools.output import Output, duration, one_line
 
-_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "LINKS")
+_TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
 COLOUR: Final = {"alive": "green", "suspect": "yellow", "silent": "red"}
 
 
@@ -59,10 +59,13 @@ def _head(status: ClusterStatus) -> Iterator[str]:
         f"    Quorum : {quorum.alive} of {quorum.voters} voters alive, "
         f"{quorum.needed} needed{verdict}"
     )
+    behind = one_line(", ".join(status.to_upgrade))
+    step = f" (to raise it, upgrade and start mdclusterd on {behind})" if behind else ""
+    yield f"  Features : level {status.feature_level}{step}"
 
 
 def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
-    rows = [_TITLES]
+    rows: list[tuple[str, ...]] = [_TITLES]
     rows += [_row(node, status.node_uuid) for node in status.nodes]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_TITLES))]
     for row in rows:
@@ -82,13 +85,14 @@ def _refusals(status: ClusterStatus) -> Iterator[str]:
             yield "  " + one_line(f"{node.name}: {why}")
 
 
-def _row(node: NodeInfo, this: str) -> tuple[str, str, str, str, str]:
+def _row(node: NodeInfo, this: str) -> tuple[str, ...]:
     mark = "*" if node.uuid == this else ""
     return (
         one_line(node.name) + mark,
         node.role,
         node_state(node),
         _date(node.since_s),
+        one_line(node.version) or "-",
         ", ".join(map(_link, node.links)) or "-",
     )
 

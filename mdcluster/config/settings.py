@@ -16,7 +16,7 @@ from mdcluster.config import fencing
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import MISTAKES_MAX, Mistake, SettingsError, Wrong
 from mdcluster.config.fencing import Agent, Fencing
-from mdcluster.core.timing import Timing, limits, violations
+from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
 from mdcluster.files import read_bounded
 
 SETTINGS_FILE = "/etc/mdcluster.toml"
@@ -97,6 +97,8 @@ class Settings:
     mdstat: Mdstat = field(default_factory=Mdstat)
     log: Log = field(default_factory=Log)
     fence: Fencing = field(default_factory=Fencing)
+    level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
+    """The same file read with the defaults of feature level 2."""
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -289,9 +291,11 @@ class _Reader:
                     f"expected one of {', '.join(_TOP)}",
                 )
         values = {name: self._section(name, _table_of(document, name)) for name in _SECTIONS}
+        timing, level_2_timing = _timings(values["timing"])
         settings = Settings(
             cluster_name=values["cluster"].get("name", Settings().cluster_name),
-            timing=Timing(**values["timing"]),
+            timing=timing,
+            level_2_timing=level_2_timing,
             paths=_paths(values["paths"]),
             driver=Driver(**values["driver"]),
             policy=Policy(**values["policy"]),
@@ -358,6 +362,15 @@ class _Reader:
                 f"resync.window_min_kib = {resync.window_min_kib} is above "
                 f"resync.window_max_kib = {resync.window_max_kib}; lower it or raise that",
             )
+
+
+def _timings(values: dict[str, int]) -> tuple[Timing, Timing]:
+    """With today's defaults and with those of level 2. Values that fit only one set get that set
+    both times, so a file that an earlier release accepted stays valid."""
+    current, older = Timing(**values), Timing(**(LEVEL_2_DEFAULTS | values))
+    if violations(older):
+        return current, current
+    return older if violations(current) else current, older
 
 
 def _table_of(document: dict[str, Any], section: str) -> object:

@@ -39,6 +39,8 @@ class NodeInfo(NamedTuple):
     boot_id: str = ""
     since_s: int = 0
     links: tuple[LinkInfo, ...] = ()
+    version: str = ""  # of its daemon; '' if unknown
+    feature_level: int = 0  # the highest that it supports; 0 if unknown
 
 
 class Quorum(NamedTuple):
@@ -64,6 +66,8 @@ class ClusterStatus(NamedTuple):
     nodes: tuple[NodeInfo, ...]
     waiting: tuple[Waiting, ...] = ()
     version: str = ""
+    feature_level: int = 2  # a daemon of level 2 does not send it
+    to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
 
 
 class WhyData(NamedTuple):

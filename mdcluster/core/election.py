@@ -85,6 +85,7 @@ class Election:
         self.ready = False
         self.handing_over: NodeId | None = None
         self._opened_until_ms = 0
+        self.lease_floor_ms = 0  # the end of a lease that was granted under earlier timings
 
     # --- start, voters, timers ------------------------------------------------------------
 
@@ -360,6 +361,7 @@ class Election:
         self.round = 0
         self._rounds = {}
         self._acked_ms = {}
+        self.lease_floor_ms = 0
         self._opened_until_ms = 0
         self._env.timers.cancel((TIMER,))
         # Without a lease by then there is no quorum: stand down again.
@@ -391,7 +393,9 @@ class Election:
         if not self.is_writer:
             return 0
         sent_ms = self._quorum_sent_ms()
-        return sent_ms + self._env.timing.lease_usable_ms if sent_ms is not None else 0
+        if sent_ms is None:
+            return 0
+        return max(sent_ms + self._env.timing.lease_usable_ms, self.lease_floor_ms)
 
     def _quorum_sent_ms(self) -> int | None:
         """Send time of the latest round that a quorum has acknowledged (this node: now)."""

@@ -2,8 +2,10 @@
 
 from dataclasses import dataclass
 
+from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import Message
 from mdcluster.core.model import ArrayId, Change, DeviceId, Doubt, Life, NodeId, Stamp, SyncLimits
+from mdcluster.core.timing import Timing
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +27,7 @@ class PeerUp:
     life: Life
     name: str
     start: int = 0
+    level: int = LEVEL  # the highest feature level that it supports
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,13 @@ class LinesChanged:
 
     lines: tuple[Line, ...]
     digest: str
+
+
+@dataclass(frozen=True, slots=True)
+class TimingChanged:
+    """The timings in this node's settings file were read again."""
+
+    timing: Timing
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,6 +291,7 @@ Event = (
     | Tick
     | LinesChanged
     | LimitsChanged
+    | TimingChanged
     | Asked
     | Wondered
     | FenceAcked

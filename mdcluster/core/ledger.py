@@ -4,7 +4,7 @@ Rules of this file: stamps never go back; everything stored is asked to be persi
 same step; whether an entry is committed is not known here (see commits.py and replica.py).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from mdcluster.core.effects import PersistEntry, PersistPromise
 from mdcluster.core.env import Env
@@ -43,6 +43,7 @@ class Ledger:
         self._cluster_name = cluster_name
         self.entries = without_gone(self.entries, self.cluster)
         self._runners: frozenset[Life] | None = None  # of these entries, once somebody asked
+        self.on_cluster: Callable[[], None] = lambda: None
 
     # --- terms ---------------------------------------------------------------------------
 
@@ -88,6 +89,8 @@ class Ledger:
             self._runners = None
             self._env.emit(PersistEntry(entry, self.projected.get(entry.key, ZERO)))
             self._drop_void(entry)
+            if entry.key == CLUSTER_KEY:
+                self.on_cluster()
         return entry.key in self.entries  # else the word came late: the array is gone
 
     def _drop_void(self, entry: Entry) -> None:

@@ -5,7 +5,7 @@ The list of classes at the end is the closed set the wire codec knows.
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import get_args
+from typing import ClassVar, get_args
 
 from mdcluster.core.model import (
     U32,
@@ -19,6 +19,7 @@ from mdcluster.core.model import (
     NodeId,
     Plan,
     Stamp,
+    TimingValues,
     Words,
 )
 
@@ -319,6 +320,16 @@ class Vouch:
     life: Life
 
 
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """To every peer: the sender's program version, and the timings in its settings file."""
+
+    SINCE: ClassVar[int] = 3
+    term: U32
+    version: Words
+    timing: TimingValues
+
+
 Message = (
     PreVote
     | PreVoteReply
@@ -346,5 +357,6 @@ Message = (
     | Hold
     | HoldAck
     | Vouch
+    | Profile
 )
 MESSAGES: tuple[type, ...] = get_args(Message)

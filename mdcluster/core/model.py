@@ -7,7 +7,9 @@ protocol (see docs/PROTOCOL.md). All positions and sizes are in sectors of 512 b
 
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Annotated, NewType
+from typing import Annotated, ClassVar, NewType
+
+from mdcluster.core.features import FIRST_LEVEL, added
 
 NodeId = NewType("NodeId", str)
 DeviceId = NewType("DeviceId", str)
@@ -16,6 +18,8 @@ U32 = Annotated[int, "u32"]
 """What half of md's event count takes: a term, or a number within one."""
 Words = Annotated[str, "cut"]
 """For people: what is too long for a message, its end, is cut off on its way."""
+TimingValues = tuple[tuple[str, int], ...]
+"""Timings by name, so that a later release can add one."""
 
 CLUSTER_KEY = "cluster"
 """Key of the one entry that is not an array: the voters and who is bound to which line."""
@@ -256,6 +260,9 @@ class ClusterState:
     name: str
     voters: tuple[Voter, ...]
     gone: tuple["Gone", ...] = ()  # arrays that were released, the latest last
+    level: int = added(FIRST_LEVEL)  # the feature level; it never goes down
+    timing: TimingValues = added(())  # in force on every node, from level 3 on
+    next_timing: TimingValues = added(())  # during a change of timings: the target
 
     def voter(self, node: NodeId) -> Voter | None:
         return next((v for v in self.voters if v.node == node), None)
@@ -577,6 +584,16 @@ class HandOver:
     target: NodeId
 
 
+@dataclass(frozen=True, slots=True)
+class Reconfigure:
+    """Raise the feature level, or take one step of a change of timings. The writer's own."""
+
+    SINCE: ClassVar[int] = 3
+    level: int
+    timing: TimingValues
+    next_timing: TimingValues = ()
+
+
 ArrayChange = (
     CreateArray
     | AdoptArray
@@ -604,7 +621,7 @@ ArrayChange = (
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter
-ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver
+ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure
 Change = ArrayChange | ClusterChange
 
 

@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterable
 
 from mdcluster.core import routes
 from mdcluster.core.effects import (
+    Answer,
     Effect,
     EraseSuperblock,
     SetTimer,
@@ -45,6 +46,7 @@ from mdcluster.core.events import (
     MemberFailed,
     NoncesWritten,
     PeerDown,
+    PeerUp,
     PersistFailed,
     PersistRecovered,
     Received,
@@ -54,6 +56,7 @@ from mdcluster.core.events import (
     SyncReached,
     SyncStopped,
     Tick,
+    Wondered,
 )
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.foresight import Foresight
@@ -82,6 +85,7 @@ from mdcluster.core.messages import (
     PreVote,
     PreVoteReply,
     Probe,
+    Profile,
     Propose,
     ProposeReply,
     Query,
@@ -95,6 +99,7 @@ from mdcluster.core.model import (
     CLUSTER_KEY,
     ArrayId,
     ArrayState,
+    Change,
     ClusterState,
     DeviceId,
     Doubt,
@@ -110,6 +115,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.rounds import Rounds
 from mdcluster.core.timing import Timing
+from mdcluster.core.upgrade import Upgrade
 from mdcluster.core.view import NodeView, view_of
 from mdcluster.core.why import no_writer, waits_of_writer
 from mdcluster.core.writer import Writer
@@ -158,9 +164,16 @@ class Node:
         start: int = 0,
         inherited: Iterable[ArrayId] = (),
         outlives: bool = False,
+        configured_timing: Timing | None = None,
+        reset_timing: bool = False,
+        version: str = "",
     ) -> None:
         """start: number of this start of the daemon. outlives: md runs on without the daemon, and
-        so does the life; inherited: what md was found to run, all of it held whole."""
+        so does the life; inherited: what md was found to run, all of it held whole.
+
+        timing is in force until the cluster commits timings; configured_timing is what this node
+        then asks for, if that differs.
+        """
         self.env = Env(me, name, timing, seed)
         self.env.now_ms = now_ms
         self.lines = lines
@@ -176,6 +189,8 @@ class Node:
         self._apply_wait_ms: dict[str, int] = {}
         self.writer = Writer(self)
         self.ledger = Ledger(self.env, promise, entries, projected, cluster_name, lines)
+        self.upgrade = Upgrade(self, configured_timing or timing, version, reset=reset_timing)
+        self.ledger.on_cluster = self.upgrade.on_cluster
         self._compose()
         self._compose_writer(local_fault, limits or SyncLimits())
         self._inherit(frozenset(inherited))
@@ -274,7 +289,7 @@ class Node:
 
     def start(self) -> list[Effect]:
         """The first effects of a process: of a life, or of one that goes on."""
-        self.election.start(self._lease_before_ms)
+        self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
         for array in self._not_running:
             self.departures.not_running(array)
         return self._finish()
@@ -332,7 +347,7 @@ class Node:
 
     def _is_current(self, sender: Life, msg: Message) -> bool:
         """Adopt higher terms; drop what an older term sent, and tell its writer."""
-        if isinstance(msg, PreVote | RequestVote):
+        if isinstance(msg, PreVote | RequestVote | Profile):
             return True
         of_writer = isinstance(msg, OF_THE_WRITER)
         self.election.sees_term(sender.node, msg.term, proven=of_writer)
@@ -486,6 +501,10 @@ class Node:
         self.commits.on_still(ev.array)
         self.writer.tend()
 
+    def on_peer_up(self, ev: PeerUp) -> None:
+        self.upgrade.on_peer_up(ev)
+        self.membership.peer_up(ev.life, ev.name, ev.start)
+
     def on_peer_down(self, ev: PeerDown) -> None:
         self.membership.peer_down(ev.node)
         self.rounds.on_peer_down(ev.node)
@@ -503,7 +522,19 @@ class Node:
         self.election.voters_changed()
         self.writer.tend()
 
+    def _above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
+        """Refuses here, since an older writer could not even read the proposal."""
+        if why := self.upgrade.refusal(changes, self.ledger.cluster):
+            self.env.emit(Answer(proposal, "refused", why))
+        return bool(why)
+
+    def on_dry_run(self, ev: Wondered) -> None:
+        if not self._above_level(ev.proposal, ev.changes):
+            self.asks.ask(ev.proposal, ev.changes, ev.force, dry_run=True)
+
     def on_asked(self, ev: Asked) -> None:
+        if self._above_level(ev.proposal, (ev.change,)):
+            return
         if isinstance(ev.change, StartArray):
             self.departures.assemble_asked(ev.change.array)
         self.asks.ask(ev.proposal, (ev.change,), ev.force)

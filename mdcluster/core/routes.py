@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from mdcluster.core import election, rounds
+from mdcluster.core import election, rounds, upgrade
 from mdcluster.core.env import TimerKey
 from mdcluster.core.events import (
     Applied,
@@ -34,6 +34,7 @@ from mdcluster.core.events import (
     SyncReached,
     SyncStopped,
     Tick,
+    TimingChanged,
     Wondered,
 )
 from mdcluster.core.leader import commits
@@ -54,6 +55,7 @@ from mdcluster.core.messages import (
     PreVoteReply,
     Probe,
     ProbeReply,
+    Profile,
     Propose,
     ProposeReply,
     Query,
@@ -77,12 +79,13 @@ def event_handlers(node: "Node") -> dict[type, Callable[[Any], None]]:
     return {
         Tick: node.on_tick,
         Received: node.on_received,
-        PeerUp: lambda e: node.membership.peer_up(e.life, e.name, e.start),
+        PeerUp: node.on_peer_up,
         PeerDown: node.on_peer_down,
         LinesChanged: node.on_lines,
         LimitsChanged: lambda e: node.keeper.limit(e.limits),
+        TimingChanged: node.upgrade.on_timing_changed,
         Asked: node.on_asked,
-        Wondered: lambda e: node.asks.ask(e.proposal, e.changes, e.force, dry_run=True),
+        Wondered: node.on_dry_run,
         FenceAcked: node.on_fence_acked,
         ShutdownAsked: node.on_shutdown,
         PersistFailed: node.on_persist_failed,
@@ -135,6 +138,7 @@ def message_handlers(node: "Node") -> dict[type, Callable[[Life, Any], None]]:
         ProbeReply: node.rounds.on_probe_reply,
         Hold: node.on_hold,
         HoldAck: node.keeper.on_hold_ack,
+        Profile: node.upgrade.on_profile,
         Vouch: lambda s, m: node.membership.vouch(m.life),
     }
 
@@ -156,6 +160,7 @@ def timer_handlers(node: "Node") -> dict[str, Callable[[TimerKey], None]]:
         asks.TIMER: lambda k: node.asks.on_timer(k[1]),
         "resync": node.keeper.on_timer,
         "apply": lambda k: node.replica.retry(k[1]),
+        upgrade.TIMER: lambda _: node.upgrade.announce(),
         "patrol": node.writer.on_patrol_timer,
         departures.FAILED_TIMER: node.on_failed_timer,
         departures.LEFT_TIMER: node.on_left_timer,

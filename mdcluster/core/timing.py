@@ -36,7 +36,7 @@ WATCHDOG_STEP_MS = 1000
 class Timing:
     """The timings of a cluster, in milliseconds (``drift_ppm`` in parts per million).
 
-    All nodes of a cluster carry the same values: HELLO compares their :func:`digest`.
+    All nodes of a cluster use the same values; joint_timing.py says how they change.
     The values are checked by :func:`violations`, not on construction, so that all that is
     wrong with a set can be told at once.
     """
@@ -133,6 +133,30 @@ class Timing:
         from when the host is known to have stopped."""
         return self.outlast(self.device_timeout_ms)
 
+
+LEVEL_2_DEFAULTS = {
+    "heartbeat_ms": 120,
+    "lease_ms": 500,
+    "election_min_ms": 560,
+    "election_max_ms": 760,
+    "drift_ppm": 2000,
+    "io_lease_ms": 700,
+    "grace_ms": 300,
+    "suspect_ms": 400,
+    "evict_ms": 1000,
+    "apply_deadline_ms": 5000,
+    "prepare_deadline_ms": 5000,
+    "probe_deadline_ms": 2000,
+    "hold_deadline_ms": 5000,
+    "write_deadline_ms": 10000,
+    "device_timeout_ms": 30000,
+    "watchdog_ms": 0,
+    "retry_min_ms": 50,
+    "retry_max_ms": 2000,
+    "checkpoint_ms": 1000,
+    "hold_target_ms": 100,
+}
+"""The timings that feature level 2 knows, with its defaults. HELLO depends on them: never edit."""
 
 _MINUTE_MS = 60_000
 _LIMITS: dict[str, tuple[int, int]] = {
@@ -437,8 +461,8 @@ def proof(timing: Timing) -> list[str]:
 
 
 def digest(timing: Timing) -> str:
-    """64 hexadecimal digits that differ if any timing does; compared in HELLO."""
-    text = "".join(f"{f.name}={getattr(timing, f.name)}\n" for f in fields(timing))
+    """64 hexadecimal digits that differ if any timing of level 2 does; compared in HELLO."""
+    text = "".join(f"{name}={getattr(timing, name)}\n" for name in LEVEL_2_DEFAULTS)
     return hashlib.sha256(f"mdcluster timing 1\n{text}".encode()).hexdigest()
 
 

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from mdcluster.core.features import LEVEL
 from mdcluster.core.model import (
     ArrayId,
     ArrayState,
@@ -43,6 +44,9 @@ class NodeView:
     waiting: tuple[Wait, ...]
     names: tuple[tuple[NodeId, str], ...]
     up: frozenset[NodeId]
+    levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each supports
+    versions: tuple[tuple[NodeId, str], ...] = ()
+    to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
 
 
 def view_of(node: "Node") -> NodeView:
@@ -72,4 +76,7 @@ def view_of(node: "Node") -> NodeView:
         waiting=tuple(waits(node)),
         names=tuple(sorted(node.env.names.items())),
         up=frozenset(membership.up),
+        levels=tuple(node.upgrade.levels.items()),
+        versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
+        to_upgrade=tuple(node.upgrade.behind(LEVEL)) if ledger.cluster.level < LEVEL else (),
     )

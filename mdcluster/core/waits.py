@@ -11,6 +11,7 @@ class Cause(StrEnum):
     LEASE = "lease"  # this node has no I/O lease
     REFUSED = "refused"  # two nodes do not let each other in
     FILES = "clusterips"  # it does not say the same on all nodes
+    TIMING = "timing"  # changed timings are not in force yet
     VOTE = "vote"  # a node has none, as it is not the one that a line was bound to
     QUORUM = "quorum"  # a commit is not stored by enough voters yet
     PREPARE = "prepare"  # nodes do what has to be done before a commit

@@ -31,6 +31,7 @@ def waits(node: "Node") -> list[Wait]:
         out.append(no_writer(node))
     out.extend(_without_vote(node))
     out.extend(_other_files(node))
+    out.extend(node.upgrade.waiting())
     if writer not in (None, node.env.me.node):
         out.extend(_not_here(node, *by))
     if node.membership.holding_all and node.replica.states:

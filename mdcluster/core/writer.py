@@ -30,6 +30,7 @@ from mdcluster.core.rules.voters import birth
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
+    from mdcluster.core.upgrade import Upgrade
 
 PATROL_MS = 60_000
 """How often the writer projects the superblocks of each array again: a late write may have undone
@@ -42,6 +43,10 @@ class Writer:
     def __init__(self, node: "Node") -> None:
         self._node = node
 
+    @property
+    def upgrade(self) -> "Upgrade":
+        return self._node.upgrade
+
     # --- its term --------------------------------------------------------------------------
 
     def begin(self, newest: dict[str, Entry], projected: dict[str, Stamp]) -> None:
@@ -50,7 +55,8 @@ class Writer:
         if CLUSTER_KEY not in newest:
             names = self._node.env.names
             seed = f"{self._node.me.node}/{self._node.me.boot_id}/{self._node.ledger.term}"
-            newest = {**newest, CLUSTER_KEY: birth(self._node.ledger.cluster, names, seed)}
+            first = self.upgrade.bootstrap(birth(self._node.ledger.cluster, names, seed))
+            newest = {**newest, CLUSTER_KEY: first}
         cluster = newest[CLUSTER_KEY].state
         assert isinstance(cluster, ClusterState)
         newest = without_gone(newest, cluster)
@@ -79,6 +85,7 @@ class Writer:
     def tend(self) -> None:
         if self._node.election.is_writer and self._node.election.ready:
             self._node.keeper.tend(self._node.lines, self._node.lines_digest)
+            self.upgrade.tend()
 
     def on_beat_timer(self, _: TimerKey) -> None:
         self._node.membership.beat()

@@ -15,6 +15,7 @@ import struct
 import uuid
 from dataclasses import dataclass
 
+from mdcluster.core.features import added
 from mdcluster.mesh.refusals import Reason, Refusal
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import WireError
@@ -34,6 +35,9 @@ class Hello:
     ``versions`` is the range (lowest, highest) of protocol versions it speaks; ``voters_digest``
     and ``timing_digest`` are compared as they are; ``formed`` is the UUID of the cluster it belongs
     to by a commit, "" before: from then on what clusterips proposes does not matter any more.
+
+    ``watchdog_ms`` is given by a node that follows committed timings. Two such nodes compare it
+    instead of the digests, which differ during a change of timings.
     """
 
     cluster: str
@@ -45,6 +49,7 @@ class Hello:
     voters_digest: str
     timing_digest: str
     formed: str
+    watchdog_ms: int | None = added(None)
 
     def __post_init__(self) -> None:
         digests = (self.voters_digest, self.timing_digest)
@@ -92,7 +97,7 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | Refusal:
         return Refusal(
             Reason.VERSION,
             f"protocol versions {low} to {high} meet {versions[0]} to {versions[1]}, none is "
-            "common; install the same version of mdcluster on all nodes",
+            "common; upgrade mdcluster on the node with the lower numbers",
         )
     try:
         greeting = _CODEC.decode_as(Greeting, frame[_HEAD.size :])
@@ -134,11 +139,12 @@ def compare(ours: Hello, theirs: Hello) -> Refusal | None:
             f"nodes {theirs.name!r} and {ours.name!r} belong to two clusters, formed apart "
             f"({theirs.formed} and {ours.formed}); each has arrays and a writer of its own",
         )
-    if theirs.timing_digest != ours.timing_digest:
+    committed = ours.watchdog_ms is not None and ours.watchdog_ms == theirs.watchdog_ms
+    if theirs.timing_digest != ours.timing_digest and not committed:
         return Refusal(
             Reason.TIMINGS,
             f"nodes {theirs.name!r} and {ours.name!r} have different timings; "
-            "make the timings in mdcluster.toml the same on all nodes",
+            "make the timings in mdcluster.toml the same on all nodes (see docs/UPGRADE.md)",
         )
     if not (theirs.formed or ours.formed) and theirs.voters_digest != ours.voters_digest:
         return Refusal(

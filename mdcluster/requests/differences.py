@@ -39,6 +39,15 @@ class Names:
         return f"{path} ({device})" if path else str(device)
 
 
+def _configuration(before: ClusterState, after: ClusterState) -> Iterator[str]:
+    if after.level != before.level:
+        yield f"feature level raised to {after.level}"
+    old = dict(before.timing)
+    changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
+    if changed:
+        yield f"timings changed: {', '.join(changed)}"
+
+
 def differences(
     before: ArrayState | ClusterState | None,
     after: ArrayState | ClusterState,
@@ -52,6 +61,8 @@ def differences(
         for voter in sorted(set(old) ^ set(after.voters), key=lambda v: (v.name, v.node or "")):
             now = "is" if voter in after.voters else "is no more"
             yield f"voter {voter.name} {now} {names.nodes.get(voter.node or NodeId(''), 'unbound')}"
+        if isinstance(before, ClusterState):
+            yield from _configuration(before, after)
         known_gone = before.gone if isinstance(before, ClusterState) else ()
         yield from (
             f"array {names.array(one.array)} is no more"

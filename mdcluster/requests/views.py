@@ -33,6 +33,7 @@ from mdcluster.control.status import (
     Quorum,
     WhyData,
 )
+from mdcluster.core.features import FIRST_LEVEL
 from mdcluster.core.membership import WRITABLE
 from mdcluster.core.model import (
     ZERO,
@@ -120,6 +121,8 @@ def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
         nodes=tuple(_nodes(view, here)),
         waiting=waiting(view),
         version=version,
+        feature_level=view.cluster.level,
+        to_upgrade=view.to_upgrade,
     )
 
 
@@ -158,7 +161,11 @@ def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:
 
 
 def _node(view: NodeView, here: Here, node: NodeId | None, name: str) -> NodeInfo:
+    level = dict(view.levels).get(node, 0) if node is not None else 0
+    version = dict(view.versions).get(node, "") if node is not None else ""
     return NodeInfo(
+        version="0.2" if level == FIRST_LEVEL else version,  # that release does not send it
+        feature_level=level,
         name=name,
         uuid=node or "",
         role=_role(view, here, node, name),

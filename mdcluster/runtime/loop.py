@@ -16,7 +16,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Protocol
 
 from mdcluster.core.effects import (
@@ -44,6 +44,7 @@ from mdcluster.core.events import (
     Tick,
     Wondered,
 )
+from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import MESSAGES, Advice, Consult, Message, Propose
 from mdcluster.core.model import ArrayId, ClusterState, Entry, Life, NodeId
 from mdcluster.errors import MdclusterError
@@ -54,7 +55,7 @@ from mdcluster.runtime.lane import Journal, Lane
 from mdcluster.runtime.ports import Core, Feeder, PeerMesh
 from mdcluster.runtime.store import StartRecord
 from mdcluster.wire.codec import Codec
-from mdcluster.wire.errors import WireError
+from mdcluster.wire.errors import LevelError, WireError
 
 log = logging.getLogger(__name__)
 
@@ -119,6 +120,7 @@ class Runtime:
         self.persist_problem = ""
         self.formed = ""  # the UUID of the cluster, once it is stored here
         self.on_formed: Callable[[], None] = lambda: None
+        self.on_cluster: Callable[[], None] = lambda: None  # the cluster entry was stored
         self.on_commit: Callable[[Entry], None] = lambda _: None
         self.lives: dict[str, Life] = {}
         self._clock_ms = clock_ms
@@ -137,7 +139,8 @@ class Runtime:
         self._pending: deque[Event] = deque()
         self._stepping = True  # not before `start`
         self._timer = CoreTimer(clock_ms, self._on_timer)
-        self._encoded: tuple[Message | None, bytes] = (None, b"")
+        self._levels: dict[str, int] = {}  # the protocol version agreed with each peer
+        self._encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
         self._askers: dict[str, list[AnswerSink]] = {}
         self._starters: dict[type[Effect], Callable[..., None]] = {
             Send: self._send,
@@ -238,10 +241,11 @@ class Runtime:
 
     # From the mesh.
 
-    def peer_up(self, node: str, boot_id: str, name: str, start: int) -> None:
+    def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
         life = Life(NodeId(node), boot_id)
         self.lives[node] = life
-        self.feed(PeerUp(life, name, start))
+        self._levels[node] = min(level, LEVEL)
+        self.feed(PeerUp(life, name, start, level))
 
     def peer_down(self, node: str) -> None:
         self.lives.pop(node, None)
@@ -304,8 +308,12 @@ class Runtime:
         if effect.to == self.me.node:
             self.feed(Received(self.me, message))
             return
-        if self._encoded[0] != message:  # the same beat, or commit, goes to every peer
-            self._encoded = (message, _encode(message))
+        key = message, self._levels.get(effect.to, LEVEL)
+        if self._encoded[0] != key:  # the same beat, or commit, goes to every peer
+            try:
+                self._encoded = (key, _encode(*key))
+            except LevelError:
+                return  # an older peer could not read it
         if self._mesh is not None:
             self._mesh.send(effect.to, self._encoded[1])
 
@@ -335,6 +343,7 @@ class Runtime:
         if not isinstance(effect, PersistEntry) or not isinstance(effect.entry.state, ClusterState):
             return
         self._tell_commit(effect.entry)
+        self.on_cluster()
         if self.formed != effect.entry.state.uuid:
             self.formed = effect.entry.state.uuid
             self.on_formed()
@@ -351,14 +360,19 @@ class Runtime:
         self.feed(PersistRecovered())
 
 
-def _encode(message: Message) -> bytes:
+@cache
+def _codec(level: int) -> Codec:
+    return CODEC if level == LEVEL else Codec(MESSAGES, level=level)
+
+
+def _encode(message: Message, level: int = LEVEL) -> bytes:
     """Only a dry run can be too long, by the number of its changes: it is refused then."""
     try:
-        return CODEC.encode(message)
+        return _codec(level).encode(message)
     except WireError:
         if not isinstance(message, Advice) or message.plan is None:
             raise
-        return CODEC.encode(replace(message, refusal=TOO_MUCH, plan=None))
+        return _codec(level).encode(replace(message, refusal=TOO_MUCH, plan=None))
 
 
 def _check_told(event: Asked | Wondered) -> None:

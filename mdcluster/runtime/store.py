@@ -23,21 +23,30 @@ import struct
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
+from mdcluster.core.features import FIRST_LEVEL, LEVEL
 from mdcluster.core.ledger import without_gone
 from mdcluster.core.model import ZERO, ClusterState, Entry, Promise, Stamp
 from mdcluster.errors import MdclusterError
 from mdcluster.files import read_bounded, sync_dir
 from mdcluster.version import VERSION
 from mdcluster.wire.codec import Codec
-from mdcluster.wire.errors import WireError
+from mdcluster.wire.errors import LevelError, WireError
 
 JOURNAL = "journal"
-FORMAT = 2
-"""Of the records; tests/unit/wire/test_formats.py knows when to raise it."""
-HEAD = f"mdcjrnl{FORMAT} {VERSION}\n".encode()
+FORMAT = LEVEL
+"""The newest format. A journal stays in the oldest format that holds its records, so that the
+previous release can read it until the cluster's feature level rises."""
+
+
+def _head(format_: int) -> bytes:
+    return f"mdcjrnl{format_} {VERSION}\n".encode()
+
+
+HEAD = _head(FIRST_LEVEL)
 MAGIC = b"MDCF"
 COMPACT_BYTES = 1024 * 1024
 COMPACT_DEAD = 4096
@@ -86,7 +95,9 @@ class Batch:
     records: tuple[PromiseRecord | EntryRecord | StartRecord, ...]
 
 
-_CODEC = Codec([Batch], size_max_bytes=PAYLOAD_MAX_BYTES)
+@cache
+def _codec(format_: int) -> Codec:
+    return Codec([Batch], size_max_bytes=PAYLOAD_MAX_BYTES, level=format_)
 
 
 @dataclass(slots=True)
@@ -159,6 +170,7 @@ class Store:
         self.memory = memory
         self.torn = torn
         self.compactions = 0
+        self._format = FIRST_LEVEL
         self._fd = -1
         self._end = 0
         self._number = 0
@@ -188,6 +200,7 @@ class Store:
             memory, number, end, torn = _load(path, data)
             store = cls(state_dir, memory, torn)
             store._number = number
+            store._format = _begin(path, data)[0]
             try:
                 (state_dir / f".{JOURNAL}.new").unlink(missing_ok=True)
                 if not torn:
@@ -230,6 +243,7 @@ class Store:
             ) from error
 
     def _append(self, records: Sequence[Record], memory: Memory) -> None:
+        self._raise_format(records)
         if self._rewrite_due:
             self._rewrite(memory)
         else:
@@ -239,6 +253,16 @@ class Store:
         if self._end > self._compact_at or self._dead > COMPACT_DEAD:
             self._compact()
 
+    def _raise_format(self, records: Sequence[Record]) -> None:
+        """The head must name the new format before the first record of that format is stored."""
+        while self._format < FORMAT:
+            try:
+                _codec(self._format).encode(Batch(tuple(records)))
+                return
+            except LevelError:
+                self._format += 1
+                self._rewrite_due = True
+
     def close(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
@@ -247,7 +271,7 @@ class Store:
     # Writing.
 
     def _frame(self, records: Sequence[Record]) -> bytes:
-        payload = _CODEC.encode(Batch(tuple(records)))
+        payload = _codec(self._format).encode(Batch(tuple(records)))
         self._number += 1
         return _frame(self._number, payload)
 
@@ -287,7 +311,7 @@ class Store:
     def _rewrite(self, memory: Memory) -> None:
         """All of `memory` in a new file that takes the place of the old one, durably."""
         temp = self.path.with_name(f".{JOURNAL}.new")
-        data = HEAD + b"".join(self._frame([record]) for record in memory.records())
+        data = _head(self._format) + b"".join(self._frame([record]) for record in memory.records())
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
         fd = os.open(temp, flags, 0o600)
         try:
@@ -338,7 +362,7 @@ def _read(path: Path) -> bytes:
 
 def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
     """(what it says, number of the last frame, where it ends, what was torn off)."""
-    memory, number, offset, frames, torn = Memory(), 0, _begin(path, data), 0, ""
+    memory, number, offset, frames, torn = Memory(), 0, _begin(path, data)[1], 0, ""
     while offset < len(data):
         found = _frame_at(data, offset)
         if found is None or (number and found[0] != number + 1):
@@ -361,24 +385,24 @@ def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
     return memory, number, offset, torn
 
 
-def _begin(path: Path, data: bytes) -> int:
-    """Where the frames begin, if they are of the format that this program reads."""
+def _begin(path: Path, data: bytes) -> tuple[int, int]:
+    """The format, if this program reads it, and where the frames begin."""
     head = _HEAD.match(data)
     if head is None:
         raise StoreError(f"{path} is damaged: it is no journal of mdcluster. {_mend(path.parent)}")
-    if int(head[1]) != FORMAT:
+    if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
         maker = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
             f"{path} has format {int(head[1])} (mdcluster {maker}); this is mdcluster {VERSION}, "
-            f"which reads format {FORMAT} only. Nothing was changed: install the version "
-            "that wrote it, or go on as docs/INSTALL.md tells under Upgrading"
+            f"which reads formats {FIRST_LEVEL} to {FORMAT}. Nothing was changed: install the "
+            "version that wrote it"
         )
-    return head.end()
+    return int(head[1]), head.end()
 
 
 def _take_batch(path: Path, memory: Memory, payload: bytes, offset: int) -> None:
     try:
-        for record in _CODEC.decode_as(Batch, payload).records:
+        for record in _codec(FORMAT).decode_as(Batch, payload).records:
             memory.take(record)
     except (WireError, StoreError) as bad:
         raise StoreError(

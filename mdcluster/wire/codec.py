@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 import msgpack  # type: ignore[import-untyped]
 
 from mdcluster.wire import schema
-from mdcluster.wire.errors import SchemaError, WireError
+from mdcluster.wire.errors import LevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
 """The largest there is, a vote of a voter with as many arrays, members and nodes as there may be,
@@ -34,10 +34,17 @@ class Codec:
     milliseconds; a class that cannot travel raises :class:`~mdcluster.wire.errors.SchemaError`.
     """
 
-    def __init__(self, classes: Sequence[type], *, size_max_bytes: int = SIZE_MAX_BYTES) -> None:
+    def __init__(
+        self,
+        classes: Sequence[type],
+        *,
+        size_max_bytes: int = SIZE_MAX_BYTES,
+        level: int = schema.INT_MAX,
+    ) -> None:
+        """level: read and write exactly what a program of that feature level does."""
         if not classes:
             raise SchemaError("a codec needs at least one class")
-        compiler = schema.Compiler()
+        compiler = schema.Compiler(level)
         records = [compiler.record(cls) for cls in classes]
         self._shape = compiler.union(records, "codec")
         self._names = frozenset(record.name for record in records)
@@ -48,7 +55,8 @@ class Codec:
         try:
             data: bytes = msgpack.packb(self._shape.encode(obj))
         except schema.Mismatch as bad:
-            raise WireError(f"{type(obj).__name__}{bad}") from None
+            error = LevelError if isinstance(bad, schema.TooNew) else WireError
+            raise error(f"{type(obj).__name__}{bad}") from None
         if len(data) > self._size_max_bytes:
             raise WireError(
                 f"{type(obj).__name__}: {len(data)} bytes encoded, "

@@ -13,3 +13,7 @@ class WireError(MdclusterError):
 
 class SchemaError(WireError):
     """A class that cannot be put on the wire: a mistake in the program, found at import."""
+
+
+class LevelError(WireError):
+    """An object cannot be encoded at the codec's feature level."""

@@ -13,9 +13,12 @@ msgpack carries (None, bool, int, str, bytes, list). What is on the wire:
 ``X | None``                 nil or X
 ``tuple[X, ...]``            array, at most 4096 items
 ``tuple[X, Y]``              array of exactly these
-frozen dataclass             array of its fields in order, all of them
+frozen dataclass             array of its fields in order
 ``A | B`` of dataclasses     array of the class name, then the fields
 ===========================  =======================================================
+
+A field with ``since`` in its metadata was added later (:mod:`mdcluster.core.features`). Such fields
+are left off the end while they have their defaults, which gives the bytes of the older record.
 
 Both directions check the same rules, so that nothing is sent which the other side must
 refuse. Classes that contain themselves are refused: nesting is finite by construction.
@@ -60,6 +63,10 @@ class Mismatch(Exception):
     def __str__(self) -> str:
         """The path below the message, and what was expected there."""
         return f"{''.join(reversed(self.steps))}: {self.text}"
+
+
+class TooNew(Mismatch):
+    """A value that only a higher feature level can express."""
 
 
 class Shape(NamedTuple):
@@ -256,7 +263,8 @@ class Record(NamedTuple):
     unpack: Callable[[list[Any], int], Any]  # the list, and where in it the fields begin
 
 
-def _record(cls: type, shapes: dict[str, Shape], keyword: bool) -> Record:
+def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> Record:
+    """least: how many fields every encoding has."""
     names = tuple(shapes)
     width = len(names)
     encodes = tuple((name, shape.encode) for name, shape in shapes.items())
@@ -273,22 +281,51 @@ def _record(cls: type, shapes: dict[str, Shape], keyword: bool) -> Record:
         return out
 
     def unpack(values: list[Any], start: int) -> Any:
-        if len(values) - start != width:
-            raise Mismatch(f"expected {width} fields, got {len(values) - start}")
+        count = len(values) - start
+        if not least <= count <= width:
+            raise Mismatch(f"expected {width} fields, got {count}")
         out: list[Any] = []
         try:
-            for decode in decodes:
+            for decode in decodes[:count]:
                 out.append(decode(values[start + len(out)]))
         except Mismatch as bad:
             bad.steps.append(f".{names[len(out)]}")
             raise
         try:
-            return cls(**dict(zip(names, out, strict=True))) if keyword else cls(*out)
+            return cls(**dict(zip(names, out, strict=False))) if keyword else cls(*out)
         except (ValueError, AssertionError, MdclusterError) as bad:
             # The class's own __post_init__ refused values that have the right types.
             raise Mismatch(f"refused by {cls.__name__}: {bad}") from None
 
     return Record(cls, cls.__name__, width, pack, unpack)
+
+
+def _grown(record: Record, least: int, level: int) -> Record:
+    """A record with added fields, or an added class, as `level` knows it."""
+    fields = dataclasses.fields(record.cls)
+    since = getattr(record.cls, "SINCE", 0)
+    required = [f for f in fields[record.width :] if not f.metadata["optional"]]
+
+    def ends_in_default(value: Any, count: int) -> bool:
+        return count > least and getattr(value, fields[count - 1].name) == fields[count - 1].default
+
+    def pack(value: Any) -> list[Any]:
+        if since > level or any(getattr(value, f.name) != f.default for f in required):
+            raise TooNew(f"needs a feature level above {level}")
+        out = record.pack(value)
+        while ends_in_default(value, len(out)):
+            out.pop()
+        return out
+
+    def unpack(values: list[Any], start: int) -> Any:
+        if since > level:
+            raise TooNew(f"needs a feature level above {level}")
+        value = record.unpack(values, start)
+        if ends_in_default(value, len(values) - start):
+            raise Mismatch("not in its canonical form: it ends in an added field's default")
+        return value
+
+    return record._replace(pack=pack, unpack=unpack)
 
 
 def _record_shape(record: Record) -> Shape:
@@ -335,7 +372,8 @@ def union_shape(records: Sequence[Record]) -> Shape:
 class Compiler:
     """Derives shapes from type hints; each dataclass once."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = INT_MAX) -> None:
+        self._level = level
         self._records: dict[type, Record] = {}
         self._open: list[type] = []
 
@@ -357,10 +395,16 @@ class Compiler:
             hints = get_type_hints(cls, include_extras=True)
         except NameError as bad:
             raise SchemaError(f"{where}: a type hint cannot be resolved: {bad}") from None
+        levels = [f.metadata.get("since", 0) for f in fields]
+        if levels != sorted(levels):
+            raise SchemaError(f"{where}: added fields must come last, in the order of their levels")
+        least, known = levels.count(0), fields[: sum(x <= self._level for x in levels)]
         self._open.append(cls)
-        shapes = {f.name: self.shape(hints[f.name], f"{where}.{f.name}") for f in fields}
+        shapes = {f.name: self.shape(hints[f.name], f"{where}.{f.name}") for f in known}
         self._open.pop()
-        done = _record(cls, shapes, keyword=any(f.kw_only for f in fields))
+        done = _record(cls, shapes, keyword=any(f.kw_only for f in fields), least=least)
+        if least < len(fields) or hasattr(cls, "SINCE"):
+            done = _grown(done, least, self._level)
         self._records[cls] = done
         return done
 

@@ -184,6 +184,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
     msg.ProbeReply: lambda m: m.problem or "ok",
     msg.Hold: lambda m: f"{_hold(m)}, complete {at(m.complete_sectors)}",
     msg.HoldAck: lambda m: f"{_hold(m)}",
+    msg.Profile: _no,
     msg.Vouch: lambda m: m.life.node,
 }
 

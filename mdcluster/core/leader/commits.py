@@ -101,6 +101,7 @@ class Commits:
             tracks=lambda: self.tracks,
             missing=self.applied.missing,
             progress=writer.progress,
+            upgrade=writer.upgrade,
         )
         self._recommits: set[str] = set()
         self._refused: dict[str, str] = {}  # by proposal, why; the newest last

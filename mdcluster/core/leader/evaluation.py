@@ -17,6 +17,7 @@ from mdcluster.core.model import (
     AdoptArray,
     ArrayChange,
     ArrayState,
+    BindVoter,
     Change,
     Checkpoint,
     ClusterState,
@@ -26,6 +27,7 @@ from mdcluster.core.model import (
     ForgetArray,
     HandOver,
     Life,
+    Reconfigure,
     RemoveMember,
     Stamp,
     StartArray,
@@ -36,6 +38,7 @@ from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_other
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import change_voters, forget_array
+from mdcluster.core.upgrade import Upgrade
 
 
 class Evaluation:
@@ -50,7 +53,9 @@ class Evaluation:
         tracks: Callable[[], Mapping[str, Track]],
         missing: Callable[[Track, Commit], list[Life]],
         progress: Callable[[ArrayState], Checkpoint | None],
+        upgrade: Upgrade,
     ) -> None:
+        self._upgrade = upgrade
         self._env = env
         self._ledger = ledger
         self._membership = membership
@@ -64,6 +69,14 @@ class Evaluation:
         """The state this proposal would lead to now. first: changes that go before it."""
         state = state_of(track)
         change = ask.change
+        cluster = state_of(self._tracks()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        if why := self._upgrade.refusal((change,), cluster):
+            return Refused(why)
+        if isinstance(change, Reconfigure):
+            return replace(
+                cluster, level=change.level, timing=change.timing, next_timing=change.next_timing
+            )
         if isinstance(change, AdoptArray):
             serial = last_serial(self._ledger.cluster, change.array)
             change = replace(change, state=replace(change.state, last_serial=serial))
@@ -220,6 +233,9 @@ class Evaluation:
         voters = change_voters(state, change)
         if isinstance(voters, Refused) or voters == state:
             return ""
+        joins = isinstance(change, BindVoter) and voters.voter(change.node)
+        if joins and joins.node and not self._upgrade.has_stored(joins.node):
+            return f"{joins.name} gets its vote once it has stored the cluster's timings"
         for track in self._tracks().values():
             if track.key == CLUSTER_KEY or track.committed is None:
                 continue

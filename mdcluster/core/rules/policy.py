@@ -83,6 +83,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.RemoveVoter: Policy.CHANGES_VOTERS,
     model.ForgetArray: Policy.NONE,
     model.EraseDevice: Policy.RECORD_NOOP,
+    model.Reconfigure: Policy.UNTRACKED,
     model.HandOver: Policy.NONE,
 }
 

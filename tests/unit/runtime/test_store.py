@@ -159,7 +159,7 @@ def test_a_journal_of_another_format_is_left_alone_and_both_versions_named(
 ) -> None:
     other = filled(tmp_path, [promise(7)]).replace(HEAD, head, 1)
     (tmp_path / "journal").write_bytes(other)
-    text = rf"\(mdcluster {maker}\); this is mdcluster {VERSION}, .*Upgrading"
+    text = rf"\(mdcluster {maker}\); this is mdcluster {VERSION}, .*Nothing was changed"
     with pytest.raises(StoreError, match=text):
         Store.open(tmp_path, fresh=False)
     assert (tmp_path / "journal").read_bytes() == other

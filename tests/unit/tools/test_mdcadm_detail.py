@@ -273,12 +273,13 @@ CLUSTER_GOLDEN = """\
       Term : 3
      Lease : 412 ms left
     Quorum : 2 of 3 voters alive, 2 needed
+  Features : level 2
 
-NODE  ROLE     STATE    SINCE                LINKS
-a*    voter    alive    2023-11-14 22:13:20  -
-b     writer   suspect  2023-11-14 22:13:20  \
+NODE  ROLE     STATE    SINCE                VERSION  LINKS
+a*    voter    alive    2023-11-14 22:13:20  -        -
+b     writer   suspect  2023-11-14 22:13:20  -        \
 10.0.0.1:7600-10.0.0.2:7600 up 0.3 ms, 10.1.0.1:7600-10.1.0.2:7600 DOWN
-c     unknown  silent   -                    -
+c     unknown  silent   -                    -        -
 
 Waiting
   data: c has not applied the change

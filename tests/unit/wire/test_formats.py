@@ -1,4 +1,4 @@
-"""Whoever changes what nodes say or remember raises the number that others know it by."""
+"""Messages and journal records of a released feature level never change."""
 
 import dataclasses
 import enum
@@ -9,9 +9,8 @@ from typing import Any, NewType, get_args, get_origin, get_type_hints
 import pytest
 
 from mdcluster.core.messages import MESSAGES
-from mdcluster.daemon.service import PROTOCOL_VERSIONS
 from mdcluster.mesh.hello import Greeting
-from mdcluster.runtime.store import FORMAT, Batch
+from mdcluster.runtime.store import Batch
 from tests.unit.wire import samples as s
 
 PROTOCOLS = {2: "36e9bc65cc1d"}
@@ -19,50 +18,50 @@ JOURNALS = {2: "8eea1d36b1cd"}
 """Each number with the fingerprint of its classes. What has been released stays as it is."""
 
 
-def fingerprint(roots: Iterable[type]) -> str:
+def fingerprint(roots: Iterable[type], level: int = 2) -> str:
     """Of these classes and all within them: names, fields in order, types, values of enums."""
     lines: dict[type, str] = {}
+
+    def known(hints):
+        return [hint for hint in hints if getattr(hint, "SINCE", 0) <= level]
 
     def text(hint: Any) -> str:
         while isinstance(hint, NewType):
             hint = hint.__supertype__
         if parts := get_args(hint):
             kind = "tuple" if get_origin(hint) is tuple else ""
-            return f"{kind}[{', '.join(map(text, parts))}]"
+            return f"{kind}[{', '.join(map(text, known(parts)))}]"
         if not isinstance(hint, type):
             return repr(hint)  # a value of a Literal, a word of an Annotated, the dots of a tuple
         name: str = hint.__name__
         if dataclasses.is_dataclass(hint) and hint not in lines:
             hints = get_type_hints(hint, include_extras=True)
-            fields = [f"{f.name}: {text(hints[f.name])}" for f in dataclasses.fields(hint)]
+            fields = [
+                f"{f.name}: {text(hints[f.name])}"
+                for f in dataclasses.fields(hint)
+                if f.metadata.get("since", 0) <= level
+            ]
             lines[hint] = f"{name}({', '.join(fields)})"
         elif issubclass(hint, enum.Enum):
             lines[hint] = f"{name}{[member.value for member in hint]}"
         return name
 
-    for root in roots:
+    for root in known(roots):
         text(root)
     return hashlib.sha256("\n".join(sorted(lines.values())).encode()).hexdigest()[:12]
 
 
-def test_the_protocol_version_belongs_to_what_nodes_say() -> None:
-    number, now = PROTOCOL_VERSIONS[1], fingerprint([Greeting, *MESSAGES])
-    assert PROTOCOLS.get(number) == now, (
-        f"Messages are not those of protocol version {number} any more. If a release speaks it, "
-        "raise the highest of PROTOCOL_VERSIONS (daemon/service.py), and the lowest as well unless "
-        "nodes of that release still understand all that they are sent; tell it in CHANGELOG.md. "
-        f"Then, or if none does yet, write the number with {now!r} into PROTOCOLS."
-    )
+ADVICE = "Declare new fields with added() and new classes with SINCE: mdcluster/core/features.py."
 
 
-def test_the_number_of_the_journal_belongs_to_its_records() -> None:
-    now = fingerprint([Batch])
-    assert JOURNALS.get(FORMAT) == now, (
-        f"Records of the journal are not those of format {FORMAT} any more. If a release writes "
-        "it, raise FORMAT (mdcluster/runtime/store.py): state directories of that release are "
-        "refused then; tell it in CHANGELOG.md. "
-        f"Then, or if none does yet, write the number with {now!r} into JOURNALS."
-    )
+@pytest.mark.parametrize("level", PROTOCOLS)
+def test_released_messages_are_unchanged(level):
+    assert fingerprint([Greeting, *MESSAGES], level) == PROTOCOLS[level], ADVICE
+
+
+@pytest.mark.parametrize("level", JOURNALS)
+def test_released_journal_records_are_unchanged(level):
+    assert fingerprint([Batch], level) == JOURNALS[level], ADVICE
 
 
 FIELDS = {"lo": int, "hi": int | None, "state": s.MemberState}

@@ -1,0 +1,67 @@
+"""Committed timings, and the joint timings that are in force while they change.
+
+A change takes two commits: old to joint, joint to new. Under joint timings a node stops by the
+shorter of two spans and waits for the longer, which is safe beside a node on the old timings and
+beside one on the new. The second commit waits until every node has stored the first, so old and new
+never meet.
+
+watchdog_ms is not committed. It describes hardware that each daemon programs at its start, and
+HELLO refuses a peer with another value.
+"""
+
+from dataclasses import dataclass, fields, replace
+
+from mdcluster.core.model import ClusterState, TimingValues
+from mdcluster.core.timing import Timing
+
+_COMMITTED = tuple(f.name for f in fields(Timing) if f.name != "watchdog_ms")
+_SHORTER = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_ms"})
+
+
+@dataclass(frozen=True, slots=True)
+class JointTiming(Timing):
+    """Timings that are safe beside each of `sides`."""
+
+    sides: tuple[Timing, ...] = ()
+
+    @property
+    def lease_usable_ms(self) -> int:
+        return min(side.lease_usable_ms for side in self.sides)
+
+    @property
+    def io_lease_usable_ms(self) -> int:
+        return min(side.io_lease_usable_ms for side in self.sides)
+
+    @property
+    def watchdog_fence_ms(self) -> int | None:
+        return max(side.watchdog_fence_ms or 0 for side in self.sides) or None
+
+    @property
+    def expiry_ms(self) -> int:
+        """After this time no lease or grace period of either side is left."""
+        return max(
+            self.outlast(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
+            for side in self.sides
+        )
+
+
+def joint(old: Timing, new: Timing) -> JointTiming:
+    values = {
+        name: (min if name in _SHORTER else max)(getattr(old, name), getattr(new, name))
+        for name in _COMMITTED
+    }
+    return JointTiming(**values, watchdog_ms=old.watchdog_ms, sides=(old, new))
+
+
+def values_of(timing: Timing) -> TimingValues:
+    return tuple((name, getattr(timing, name)) for name in _COMMITTED)
+
+
+def with_values(local: Timing, values: TimingValues) -> Timing:
+    """`local` supplies the timings that the cluster has not committed."""
+    return replace(local, **{name: value for name, value in values if name in _COMMITTED})
+
+
+def in_force(cluster: ClusterState, local: Timing) -> Timing:
+    old = with_values(local, cluster.timing)
+    return joint(old, with_values(local, cluster.next_timing)) if cluster.next_timing else old
