@@ -4,13 +4,21 @@ Each package derives its own tree from :class:`MdclusterError`, so that a shell 
 anything foreseen into one clear line and an exit code, and let only a bug be a traceback.
 """
 
-from typing import Final
+from typing import ClassVar
+
+from mdcluster.core.legacy import IF_MEANT, IF_OVERWRITTEN
+from mdcluster.core.reasons import Code, Reason
+
+__all__ = ["IF_MEANT", "IF_OVERWRITTEN", "MdclusterError"]
 
 
 class MdclusterError(Exception):
     """Something foreseen went wrong; the text says what, where, why and what to do."""
 
+    default_code: ClassVar[Code] = Code.FAILED
 
-IF_MEANT: Final = "use --force if that is meant"
-IF_OVERWRITTEN: Final = "use --force if it is to be overwritten"
-"""Ends the refusal of a device that something else seems to use: `--create` may ask then."""
+    @property
+    def refusal(self) -> Reason:
+        """The `Reason` it was raised with, or its text with the code of its class."""
+        given = self.args[0] if self.args else None
+        return given if isinstance(given, Reason) else Reason(self.default_code, str(self))

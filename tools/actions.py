@@ -40,7 +40,7 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
-from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.tools import mdadmconf
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import NODE_ACTIONS, Command, Step
@@ -107,21 +107,20 @@ class Changer:
             self._change(Verb.CREATE, args, text, array=args.name)
         except RefusedError as error:
             unasked = args.force or args.run or self._dry_run or self._command.has("json")
-            if unasked or not self._goes_on(str(error)):
+            if unasked or not self._goes_on(error.refusal):
                 raise
             again = args._replace(proposal=proposal(), run=True)
             self._change(Verb.CREATE, again, text, array=args.name)
         return 0
 
-    def _goes_on(self, refusal: str) -> bool:
+    def _goes_on(self, refusal: Reason) -> bool:
         """Whether somebody says that the devices are the right ones all the same (Create.c)."""
-        reason, _, hint = refusal.rpartition("; ")
-        if hint not in (IF_OVERWRITTEN, IF_MEANT):
+        if refusal.code != Code.NEEDS_CONFIRMATION:
             return False
-        answer = self._output.ask(reason, "Continue creating array? ")
+        answer = self._output.ask(refusal.cause, "Continue creating array? ")
         if not answer:
-            text = f"no answer; {hint}" if answer is None else "create aborted."
-            raise RefusedError(Verb.CREATE, text)
+            text = f"no answer; {refusal.hint}" if answer is None else "create aborted."
+            raise RefusedError(Verb.CREATE, Reason(refusal.code, text))
         return True
 
     def assemble(self) -> int:
@@ -196,7 +195,7 @@ class Changer:
     def _not_done(self, step: Step, error: RefusedError) -> int:
         """mdadm's words and exit code for a device that it could not take (Kill.c)."""
         if step.action == "zero-superblock":
-            text = f"Couldn't open {step.device} for write - not zeroing: {error}"
+            text = prefixed(f"Couldn't open {step.device} for write - not zeroing", error.refusal)
             self._refused(RefusedError(error.verb, text), device=step.device)
             return 2
         what = "node" if step.action in NODE_ACTIONS else "array"
@@ -376,7 +375,15 @@ class Changer:
             self._output.say(reply.text)
 
     def _refused(self, error: RefusedError, **what: str) -> None:
-        self.results.append({"action": error.verb, **what, "state": "refused", "text": str(error)})
+        self.results.append(
+            {
+                "action": error.verb,
+                **what,
+                "state": "refused",
+                "text": str(error),
+                "code": error.code,
+            }
+        )
         self._output.error(str(error))
 
     def _waiting(self, reply: Reply) -> None:

@@ -33,6 +33,8 @@ from mdcluster.control.protocol import (
 )
 from mdcluster.control.shape import build
 from mdcluster.control.verbs import Args, ChangeArgs, EventsArgs, Verb, request_of
+from mdcluster.core import legacy
+from mdcluster.core.reasons import Code, Reason
 
 CONNECT_MAX_S = 2.0
 RETRY_S = 0.25
@@ -51,9 +53,9 @@ def socket_path(option: str | None = None) -> str:
     return option or os.environ.get(SOCKET_ENV) or SOCKET_PATH
 
 
-NOTHING_CHANGED: Final = "nothing was changed"
-"""Ends what a daemon says that has not passed a change on. One that has started since it was asked
-first does not know what the one before it did."""
+NOTHING_CHANGED: Final = legacy.NOTHING_CHANGED
+_NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
+"""The daemon did not ask the writer, so it cannot know what an earlier attempt achieved."""
 PERHAPS_BEFORE: Final = (
     "the daemon was asked before the connection was lost; whether the change was made then is not "
     "known: look before you try again"
@@ -66,6 +68,7 @@ class RefusedError(ControlError):
     def __init__(self, verb: Verb, text: str) -> None:
         self.verb = verb
         super().__init__(text or f"{verb}: refused without a reason")
+        self.code = self.refusal.code
 
 
 class Client:
@@ -125,16 +128,16 @@ class Client:
         reply are a :class:`mdcluster.control.plan.PlanData`.
         """
         lost: LostError | None = None
+        changes = isinstance(args, ChangeArgs) and not dry_run
         patience_s = self._patience_s * (WAIT_PATIENCE if verb is Verb.WAIT else 1)
         self._heard_s = time.monotonic()
         while True:
             try:
                 return self._exchange(verb, args, progress, dry_run)
             except RefusedError as error:
-                text = str(error)
-                if lost is None or not text.endswith(NOTHING_CHANGED):
+                if lost is None or not changes or error.code not in _NOT_FORWARDED:
                     raise
-                told = f"{text.removesuffix(NOTHING_CHANGED)}{PERHAPS_BEFORE}"
+                told = Reason(Code.OUTCOME_UNKNOWN, error.refusal.cause, PERHAPS_BEFORE)
                 raise RefusedError(verb, told) from None
             except NoDaemonError:
                 self.close()
@@ -149,7 +152,7 @@ class Client:
                 break
             time.sleep(RETRY_S)
         assert lost is not None
-        if isinstance(args, ChangeArgs) and not dry_run:
+        if changes:
             raise LostError(
                 f"{lost}; whether the change was made is not known: look before you try again"
             )

@@ -1,5 +1,6 @@
 """What can go wrong between a client and the local daemon."""
 
+from mdcluster.core.reasons import Code
 from mdcluster.errors import MdclusterError
 
 
@@ -9,6 +10,8 @@ class ControlError(MdclusterError):
 
 class ProtocolError(ControlError):
     """A line is not what the protocol allows; the text says what was expected where."""
+
+    default_code = Code.BAD_REQUEST
 
 
 class NoDaemonError(ControlError):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.shape import plain
+from mdcluster.core import legacy
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
@@ -62,6 +63,13 @@ class Reply(NamedTuple):
     def final(self) -> bool:
         return self.state is not State.WAITING
 
+    @property
+    def code(self) -> str:
+        """The reason code of a refusal, else ''."""
+        if self.state is not State.REFUSED:
+            return ""
+        return (self.text if isinstance(self.text, Reason) else legacy.received("", self.text)).code
+
 
 class EventLine(NamedTuple):
     """Something that happened: its kind, and what belongs to it (JSON values)."""
@@ -78,6 +86,8 @@ def encode(message: Request | Reply | EventLine) -> bytes:
         raw = plain(message)
         if isinstance(message, Request) and not message.dry_run:
             del raw["dry_run"]  # an older daemon refuses the field, as it should if it is meant
+        if isinstance(message, Reply) and message.code:
+            raw["code"] = message.code
     try:
         line = json.dumps(raw, separators=(",", ":"), allow_nan=False).encode() + b"\n"
     except (TypeError, ValueError) as bad:
@@ -126,6 +136,11 @@ def decode_answer(line: bytes) -> Reply | EventLine:
         raise ProtocolError(f"field 'state': expected one of {', '.join(State)}")
     if not isinstance(text, str):
         raise ProtocolError("field 'text': expected a string")
+    if state == State.REFUSED:
+        code = raw.get("code", "")
+        if not isinstance(code, str):
+            raise ProtocolError("field 'code': expected a string")
+        text = legacy.received(code, text)
     return Reply(number, State(state), text, raw.get("data"))
 
 

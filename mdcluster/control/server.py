@@ -31,6 +31,7 @@ from mdcluster.control.protocol import (
     id_of_line,
 )
 from mdcluster.control.verbs import EventsArgs, Verb, parse_args
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.errors import MdclusterError
 
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES
@@ -156,7 +157,11 @@ class ControlServer:
         client = _Client(reader, writer, self._handler, self._keepalive_s)
         if len(self._clients) >= CLIENTS_MAX:
             client.send(
-                Reply(NO_ID, State.REFUSED, f"too many clients: {CLIENTS_MAX} are connected")
+                Reply(
+                    NO_ID,
+                    State.REFUSED,
+                    Reason(Code.BUSY, f"too many clients: {CLIENTS_MAX} are connected"),
+                )
             )
             await client.hang_up()
             return
@@ -197,7 +202,7 @@ class _Client:
         try:
             line = encode(reply)
         except ProtocolError as bad:
-            line = encode(Reply(reply.id, State.REFUSED, str(bad)))
+            line = encode(Reply(reply.id, State.REFUSED, Reason(Code.INTERNAL, str(bad))))
         self.send_line(line)
 
     def send_line(self, line: bytes) -> None:
@@ -255,7 +260,7 @@ class _Client:
             return None
         except asyncio.LimitOverrunError:
             text = f"a line of more than {LINE_MAX_BYTES} bytes"
-            self.send(Reply(NO_ID, State.REFUSED, text))
+            self.send(Reply(NO_ID, State.REFUSED, Reason(Code.BAD_REQUEST, text)))
             return None
         except OSError:
             return None
@@ -266,7 +271,7 @@ class _Client:
             request = decode_request(line)
             args = parse_args(request)
         except ProtocolError as bad:
-            self.send(Reply(id_of_line(line), State.REFUSED, f"bad request: {bad}"))
+            self.send(Reply(id_of_line(line), State.REFUSED, prefixed("bad request", bad.refusal)))
             return
         if request.id in self._requests:
             text = f"bad request: id {request.id} is already in use by a request in flight"
@@ -278,7 +283,7 @@ class _Client:
             task = asyncio.create_task(self._answer(request))
             self._requests[request.id] = task
             return
-        self.send(Reply(request.id, State.REFUSED, text))
+        self.send(Reply(request.id, State.REFUSED, Reason(Code.BAD_REQUEST, text)))
 
     async def _answer(self, request: Request) -> None:
         """One request from its handler to its final reply, whatever the handler does."""
@@ -291,14 +296,23 @@ class _Client:
             await self._handler(request, sink)
             if not sink.finished:
                 log.error("control request %s ended without a reply", request.verb)
-                sink.refused(f"{request.verb}: the daemon gave no answer; its log says more")
+                sink.refused(
+                    Reason(
+                        Code.INTERNAL,
+                        f"{request.verb}: the daemon gave no answer; its log says more",
+                    )
+                )
         except MdclusterError as error:
             if not sink.finished:
-                sink.refused(str(error))
+                sink.refused(error.refusal)
         except Exception:
             log.exception("control request %s failed", request.verb)
             if not sink.finished:
-                sink.refused(f"{request.verb}: a fault in the daemon; its log says more")
+                sink.refused(
+                    Reason(
+                        Code.INTERNAL, f"{request.verb}: a fault in the daemon; its log says more"
+                    )
+                )
         finally:
             reminder.cancel()
             self._requests.pop(request.id, None)

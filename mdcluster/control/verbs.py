@@ -333,7 +333,29 @@ def parse_args(request: Request) -> Args:
     return args
 
 
+_FIRST_DEFAULTS: Final[dict[type, int]] = {
+    ArrayArgs: 1,
+    EventsArgs: 1,
+    HistoryArgs: 1,
+    CreateArgs: 12,
+    AdoptArgs: 2,
+    ReleaseArgs: 1,
+    AssembleArgs: 5,
+    GrowArgs: 5,
+    MemberArgs: 1,
+    ReplaceArgs: 2,
+    ManageArgs: 1,
+    EraseArgs: 1,
+}
+"""How many optional arguments each class had in the first release. Never changes."""
+
+
 def request_of(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
     """The request that carries these arguments."""
     assert isinstance(args, ARGS[verb]), (verb, args)
-    return Request(number, verb, plain(args), dry_run)
+    given = plain(args)
+    # An older daemon refuses an argument that it does not know: send a new one only if it is used.
+    for name, default in list(args._field_defaults.items())[_FIRST_DEFAULTS.get(type(args), 0) :]:
+        if getattr(args, name) == default:
+            del given[name]
+    return Request(number, verb, given, dry_run)

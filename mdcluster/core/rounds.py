@@ -34,6 +34,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.reasons import prefixed
 
 TIMER = "round"
 ROUNDS_MAX = 256
@@ -189,7 +190,7 @@ class Rounds:
             self._env.emit(DropNonces(ev.op))
             return
         if ev.problem:
-            self._end(round_, f"node {self._env.name}: {ev.problem}")
+            self._end(round_, prefixed(f"node {self._env.name}", ev.problem))
             return
         nonces = dict(ev.nonces)
         claims = tuple(Claim(c.device, c.path, nonces.get(c.device, b"")) for c in round_.claims)

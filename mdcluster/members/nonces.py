@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NewMember
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Hold, Identity, Look, hold, look
@@ -80,7 +81,7 @@ def objection(
         if problem:
             return problem
     told = [doubt for doubt in doubts if doubt and not force]
-    return "; ".join([*told, IF_OVERWRITTEN]) if told else ""
+    return Reason(Code.NEEDS_CONFIRMATION, "; ".join(told), IF_OVERWRITTEN) if told else ""
 
 
 def _too_small(member: NewMember, seen: Look) -> str:

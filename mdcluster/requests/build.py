@@ -57,6 +57,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
+from mdcluster.core.reasons import Code, prefixed, reason_of
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.creation import erase_problem
@@ -236,7 +237,7 @@ def _add_all(
     devices = [look_at(name, looks) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
     if problem := objection(state.uuid, members, devices, arrays, args.force):
-        raise RequestError(f"{state.name}: cannot add it: {problem}")
+        raise RequestError(prefixed(f"{state.name}: cannot add it", problem))
     return [Wish(AddMember(state.uuid, member), args.force) for member in members]
 
 
@@ -437,7 +438,7 @@ def foreseen(arrays: Sequence[ArrayState], wish: Wish) -> tuple[tuple[ArrayState
     others = [other for other in arrays if other is not state]
     after = apply_change(state, change, others=others, force=wish.force)
     if isinstance(after, Refused):
-        return tuple(arrays), after.why
+        return tuple(arrays), reason_of(after.why, Code.CONFLICT)
     return tuple(after if one is state else one for one in arrays), ""
 
 

@@ -9,10 +9,11 @@ from uuid import UUID, uuid4
 
 from mdcluster.control.verbs import MISSING, CreateArgs
 from mdcluster.core.model import MEMBERS_MAX, ArrayId, ArrayState, CreateArray, DeviceId, NewMember
+from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.devnames import plain_name
-from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
+from mdcluster.errors import IF_MEANT
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
 from mdcluster.metadata import bitmap
@@ -61,7 +62,7 @@ def create(
     if args.size_sectors is None and not force:
         problem = _or_unlike(problem, present, plan)
     if problem:
-        raise RequestError(f"cannot create {name}: {problem}")
+        raise RequestError(prefixed(f"cannot create {name}", problem))
     change = CreateArray(
         array=array,
         name=name,
@@ -100,7 +101,7 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
             f"{len(args.devices)} of {wanted}"
         )
     if problem:
-        raise RequestError(f"cannot create {shown(name)}: {problem}")
+        raise RequestError(prefixed(f"cannot create {shown(name)}", problem))
 
 
 def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
@@ -169,11 +170,13 @@ def _or_unlike(problem: str, devices: Sequence[Look], plan: Layout) -> str:
     largest = max(devices, key=lambda seen: seen.size_bytes)
     size = plan.component_size_sectors
     room = largest.size_bytes // SECTOR - plan.data_offset_sectors
-    certain = problem and not problem.endswith(IF_OVERWRITTEN)
+    other = reason_of(problem)
+    certain = problem and other.code != Code.NEEDS_CONFIRMATION
     if certain or (room - size) * 100 <= room:
         return problem
     unlike = f"largest drive ({largest.path}) exceeds size ({size // 2}K) by more than 1%"
-    return f"{unlike}; {problem or IF_MEANT}"
+    cause = f"{unlike}; {other.cause}" if problem else unlike
+    return Reason(Code.NEEDS_CONFIRMATION, cause, other.hint or IF_MEANT)
 
 
 def _data_offset(wanted: int, least: int) -> int:

@@ -5,6 +5,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
 from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId
+from mdcluster.core.reasons import Reason
 from mdcluster.devnames import kernel_names, plain_name
 from mdcluster.members.look import Look
 from mdcluster.requests.errors import RequestError
@@ -48,6 +49,8 @@ def with_paths(
             return f"{former_paths[device]} (member {number}, not found here)"
         return f"{device} (member {number})"
 
+    if isinstance(text, Reason):
+        return Reason(text.code, _UUID.sub(name, text.cause), _UUID.sub(name, text.hint))
     return _UUID.sub(name, text)
 
 

@@ -31,6 +31,7 @@ from mdcluster.core.model import (
     DeviceId,
     ReAddMember,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.look import Look
@@ -160,9 +161,9 @@ class Requests:
                 meant = await self._members(step.verb, one, arrays)
             except RequestError as error:
                 told = with_paths(refused, arrays, self._devices.paths, self._devices.former_paths)
-                if told or not str(error).endswith(IF_OVERWRITTEN):
-                    raise RequestError(told or str(error)) from None
-                doubts.append(str(error).removesuffix(f"; {IF_OVERWRITTEN}"))
+                if told or error.refusal.code != Code.NEEDS_CONFIRMATION:
+                    raise RequestError(told or error.refusal) from None
+                doubts.append(error.refusal.cause)
                 meant = await self._members(step.verb, one._replace(force=True), arrays)
             for wish in meant:
                 arrays, why = build.foreseen(arrays, wish)
@@ -171,7 +172,7 @@ class Requests:
                     new[step.device] = wish.change.member.device
                 wishes.append(replace(wish, step=self._told(step, wish)))
         if doubts:
-            raise RequestError("; ".join([*doubts, IF_OVERWRITTEN]))
+            raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(doubts), IF_OVERWRITTEN))
         return tuple(wishes)
 
     def _told(self, step: MemberStep, wish: Wish) -> MemberStep:

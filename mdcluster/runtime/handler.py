@@ -33,6 +33,7 @@ from mdcluster.control.verbs import (
     Verb,
     parse_args,
 )
+from mdcluster.core import legacy
 from mdcluster.core.effects import Answer
 from mdcluster.core.events import Asked, FenceAcked, Wondered
 from mdcluster.core.model import (
@@ -44,6 +45,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
 from mdcluster.errors import MdclusterError
@@ -216,7 +218,8 @@ class Handler:
         """As the writer has it: a dry run of a change that changes nothing tells it."""
         answer = await self._ask(Wondered(f"look/{uuid4()}", (MarkMembers(array),)), sink)
         if answer.plan is None:
-            raise RequestError(answer.text.removesuffix("; nothing was changed"))
+            reason = reason_of(answer.text)
+            raise RequestError(Reason(reason.code, reason.cause))  # the hint is for changes
         newest = answer.plan.outlooks[0].before
         assert isinstance(newest, ArrayState)
         return newest
@@ -359,9 +362,8 @@ class Handler:
             return
         if not retried and self._runtime.persist_problem:
             # Nothing this node is asked for could be told from it before it can write again.
-            raise RequestError(
-                f"{self._runtime.persist_problem}; nothing was changed: ask another node meanwhile"
-            )
+            cause = f"{self._runtime.persist_problem}; ask another node meanwhile"
+            raise RequestError(Reason(Code.UNAVAILABLE, cause, legacy.NOTHING_CHANGED))
         wishes = await self._meant(verb, args, proposal)
         if len(wishes) > 1 and not retried:
             await self._all_possible(proposal, wishes, sink)

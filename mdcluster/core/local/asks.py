@@ -8,10 +8,12 @@ writer a client's proposal is refused after a while, unless some writer may have
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from mdcluster.core import legacy
 from mdcluster.core.effects import Answer
 from mdcluster.core.env import Env
 from mdcluster.core.messages import Advice, Consult, Propose, ProposeReply
 from mdcluster.core.model import Change, HandOver, NodeId, Plan
+from mdcluster.core.reasons import Code, Reason
 
 TIMER = "ask"
 ASKS_MAX = 256
@@ -72,7 +74,7 @@ class Asks:
             return
         if len(self.pending) >= ASKS_MAX:
             text = f"{ASKS_MAX} changes wait at this node already; try again later"
-            self._env.emit(Answer(proposal, "refused", text))
+            self._env.emit(Answer(proposal, "refused", Reason(Code.BUSY, text)))
             return
         self._add(proposal, Pending(changes, force, self._env.now_ms, None, dry_run))
 
@@ -93,8 +95,8 @@ class Asks:
             pending.sent = not pending.dry_run
             self._env.send(writer, self._message(proposal, pending))
         elif self._gives_up(pending):
-            text = f"no writer: {self._why_no_writer()}; nothing was changed"
-            self._finish(proposal, "refused", text)
+            text = f"no writer: {self._why_no_writer()}"
+            self._finish(proposal, "refused", Reason(Code.NO_WRITER, text, legacy.NOTHING_CHANGED))
             return
         else:
             self._tell(proposal, f"waits for a writer: {self._why_no_writer()}")
@@ -127,13 +129,16 @@ class Asks:
             return  # the writer that followed may have been asked, and do it
         if msg.state == "waiting":
             self._tell(msg.proposal, msg.text)
+        elif msg.state == "refused":
+            self._finish(msg.proposal, msg.state, legacy.received("", msg.text))
         else:
             self._finish(msg.proposal, msg.state, msg.text)
 
     def on_advice(self, msg: Advice) -> None:
         if msg.proposal in self.pending:
             state = "refused" if msg.plan is None else "done"
-            self._finish(msg.proposal, state, msg.refusal, msg.plan)
+            text = legacy.received("", msg.refusal) if msg.plan is None else ""
+            self._finish(msg.proposal, state, text, msg.plan)
 
     def _tell(self, proposal: str, text: str) -> None:
         pending = self.pending[proposal]

@@ -33,6 +33,7 @@ from mdcluster.core.model import (
     LeaveRunner,
     MemberState,
 )
+from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause, Wait
 
@@ -113,7 +114,7 @@ class Departures:
             return
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
-        if refusal.startswith("leave"):
+        if reason_of(refusal).code == Code.LEAVE_ARRAY:
             self.leave(array, refusal)
         elif survives_without(state, device):
             self._env.after(again, self._env.timing.retry_max_ms)

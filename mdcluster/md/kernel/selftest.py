@@ -63,6 +63,10 @@ class Outcome:
         return f"{word:8}{self.check}: {self.detail}"
 
 
+class Hung(Outcome):
+    """A check that never returned: md is stuck, so no further check can run."""
+
+
 class MisbehavesError(DriverError):
     """md does something else than the driver relies on."""
 
@@ -78,7 +82,7 @@ def self_test() -> Iterator[Outcome]:
             continue
         outcome = _in_time(name, check, breakable=have("dmsetup"))
         yield outcome
-        if outcome.detail.startswith("md did not come back"):
+        if isinstance(outcome, Hung):
             return
 
 
@@ -113,7 +117,7 @@ Check = Callable[["Bench"], str]
 def _in_time(name: str, check: Check, *, breakable: bool) -> Outcome:
     """In a thread that may be lost: a kernel that misbehaves may never come back."""
     late = f"md did not come back within {CHECK_LIMIT_S:g} s; restart this host"
-    found = [Outcome(name, False, late)]
+    found: list[Outcome] = [Hung(name, False, late)]
 
     def work() -> None:
         try:

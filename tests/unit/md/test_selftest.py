@@ -50,7 +50,7 @@ def test_a_check_that_hangs_is_the_last(monkeypatch: pytest.MonkeyPatch) -> None
 
     def in_time(name: str, check: selftest.Check, *, breakable: bool) -> Outcome:
         tried.append(name)
-        return Outcome(name, False, "md did not come back within 60 s; restart this host")
+        return selftest.Hung(name, False, "any words")
 
     monkeypatch.setattr(selftest, "_cannot_try", lambda: "")
     monkeypatch.setattr(selftest, "have", lambda tool: True)

@@ -1,0 +1,61 @@
+"""Reason codes: what a program may branch on when a request is refused.
+
+Messages are for people and may be reworded in any release. Codes are only ever added, and travel
+as plain strings, so that a receiver can pass on one that it does not know.
+"""
+
+from enum import StrEnum
+from typing import Self
+
+
+class Code(StrEnum):
+    """Why a request was refused; docs/CONTROL.md explains each."""
+
+    BAD_REQUEST = "bad_request"
+    INVALID = "invalid"
+    NOT_FOUND = "not_found"
+    CONFLICT = "conflict"
+    LAST_COPY = "last_copy"
+    NEEDS_FORCE = "needs_force"
+    NEEDS_CONFIRMATION = "needs_confirmation"
+    NEEDS_UPGRADE = "needs_upgrade"
+    LIMIT = "limit"
+    BUSY = "busy"
+    PREPARE_FAILED = "prepare_failed"
+    NO_WRITER = "no_writer"
+    UNAVAILABLE = "unavailable"
+    OUTCOME_UNKNOWN = "outcome_unknown"
+    LEAVE_ARRAY = "leave_array"
+    INTERNAL = "internal"
+    FAILED = "failed"
+
+
+class Reason(str):
+    """A message, "cause; hint", that carries its code wherever a string is accepted.
+
+    String operations return a plain `str`: use `prefixed` to add context and keep the code.
+    """
+
+    code: str
+    cause: str
+    hint: str
+
+    def __new__(cls, code: str, cause: str, hint: str = "") -> Self:
+        self = super().__new__(cls, f"{cause}; {hint}" if hint else cause)
+        self.code, self.cause, self.hint = str(code), str(cause), hint
+        return self
+
+    def __reduce__(self) -> tuple[type[Self], tuple[str, str, str]]:
+        return type(self), (self.code, self.cause, self.hint)
+
+
+def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
+    """The message with its own code, or with `default` if it has none."""
+    return text if isinstance(text, Reason) else Reason(default, text)
+
+
+def prefixed(context: str, text: str) -> str:
+    """Return "context: text", with the code of `text` if it has one."""
+    if isinstance(text, Reason):
+        return Reason(text.code, f"{context}: {text.cause}", text.hint)
+    return f"{context}: {text}"

@@ -1,0 +1,68 @@
+"""Reason codes, and the words that the first release uses in their place."""
+
+import copy
+import json
+
+import pytest
+
+from mdcluster.control import verbs
+from mdcluster.control.protocol import Reply, State, decode_answer, encode
+from mdcluster.control.verbs import AssembleArgs, Verb, parse_args, request_of
+from mdcluster.core import legacy
+from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import with_paths
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("leave: the other nodes can use d2, and it is the last good member", "leave_array"),
+        ("leave: the other nodes can use d2, and policy local_fault = leave", "leave_array"),
+        ("leave: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
+        ("leaves: cannot set d2 faulty: it has the last copy in sync of some data", "failed"),
+        ("no writer: no quorum; nothing was changed", "no_writer"),
+        ("/d appears to contain x; use --force if it is to be overwritten", "needs_confirmation"),
+        ("largest drive exceeds size; use --force if that is meant", "needs_confirmation"),
+        ("", "failed"),
+    ],
+)
+def test_the_code_of_an_old_refusal_is_inferred(text, code):
+    assert legacy.received("", text).code == code
+
+
+@pytest.mark.parametrize("code", Code)
+@pytest.mark.parametrize("cause", ["leaves: last copy", "leave: last copy", "data: last copy"])
+def test_an_old_daemon_leaves_exactly_when_the_code_says_so(code, cause):
+    text = legacy.text_for_peer(Reason(code, cause))
+    assert text.startswith("leave") == (code is Code.LEAVE_ARRAY)
+    assert legacy.received(code, text).code == code
+
+
+@pytest.mark.parametrize("code", ["conflict", "of_a_later_release"])
+def test_a_reply_carries_its_code_whatever_the_text(code):
+    text = "no writer: x; nothing was changed"
+    line = encode(Reply(1, State.REFUSED, Reason(code, text)))
+    assert json.loads(line)["code"] == code
+    reply = decode_answer(line)
+    assert (reply.code, reply.text, reply.text.hint) == (code, text, legacy.NOTHING_CHANGED)
+
+
+def test_only_refusals_have_a_code():
+    assert "code" not in json.loads(encode(Reply(1, State.DONE)))
+    assert json.loads(encode(Reply(1, State.REFUSED, "no")))["code"] == "failed"
+
+
+def test_the_code_survives_on_the_way_to_the_client():
+    reason = prefixed("data", Reason(Code.BUSY, "resyncing", "try later"))
+    arrived = RequestError(with_paths(copy.deepcopy(reason), (), {}, {})).refusal
+    assert (arrived, arrived.code) == ("data: resyncing; try later", "busy")
+    assert RequestError("no").refusal.code == "invalid"
+
+
+def test_a_request_omits_defaults_that_an_older_daemon_may_not_know(monkeypatch):
+    monkeypatch.setitem(verbs._FIRST_DEFAULTS, AssembleArgs, 1)
+    args = AssembleArgs("p", "data", run=True)
+    request = request_of(1, Verb.ASSEMBLE, args)
+    assert request.args == {"proposal": "p", "array": "data", "devices": [], "run": True}
+    assert parse_args(request) == args
