@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.shape import plain
 from mdcluster.core import legacy
+from mdcluster.core.reasons import Reason
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
 SOCKET_ENV = "MDCLUSTER_SOCKET"
