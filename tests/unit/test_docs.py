@@ -9,6 +9,7 @@ from mdcluster.core.waits import Cause
 from tests.sim.planted import PLANTED
 
 ROOT = Path(__file__).parents[2]
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/*/README.md")])
 INVARIANTS = (ROOT / "docs/INVARIANTS.md").read_text(encoding="utf-8")
 
 
@@ -45,15 +46,27 @@ def test_every_planted_bug_stands_for_an_invariant() -> None:
     assert set(_named("planted")) == set(PLANTED)
 
 
-@pytest.mark.parametrize("page", ["README.md", "ARCHITECTURE.md"])
-def test_links_and_files_exist(page: str) -> None:
-    text = (ROOT / page).read_text(encoding="utf-8")
-    links = [x.split("#")[0] for x in re.findall(r"\]\(([^)]+)\)", text)]
-    assert [x for x in links if x and not (ROOT / x).exists()] == []
+def _anchors(page):
+    headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_control_names_every_cause_of_waiting() -> None:
-    text = (ROOT / "docs/CONTROL.md").read_text(encoding="utf-8")
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_lead_to_files_and_headings(page):
+    for link in re.findall(r"\]\((?!https?:)([^)]+)\)", page.read_text(encoding="utf-8")):
+        path, _, anchor = link.partition("#")
+        target = page.parent / path if path else page
+        assert target.exists(), link
+        assert not anchor or anchor in _anchors(target), link
+
+
+def test_readme_links_every_page():
+    text = (ROOT / "README.md").read_text(encoding="utf-8")
+    assert [p.name for p in ROOT.glob("docs/*.md") if f"(docs/{p.name}" not in text] == []
+
+
+def test_troubleshooting_names_every_cause_of_waiting() -> None:
+    text = (ROOT / "docs/TROUBLESHOOTING.md").read_text(encoding="utf-8")
     assert [cause for cause in Cause if f"`{cause}`" not in text] == []
 
 
