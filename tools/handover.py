@@ -167,20 +167,22 @@ def _starts(command: Command) -> bool:
 
 def _configured(command: Command, known: frozenset[str]) -> bool:
     """Whether mdadm's configuration file names the array, and means none of the cluster."""
-    from mdcluster.tools.mdadmconf import FILES, ConfError, read_arrays  # noqa: PLC0415
+    from mdcluster.tools.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
 
-    for path in (command.given.get("config"), *FILES):
-        if path:
-            try:
-                lines = [line for line in read_arrays(path) if line.device == command.array]
-                return any(not _names_one_of(line, known) for line in lines)
-            except ConfError:
-                continue
-    return False
+    try:
+        lines = read_arrays(command.given.get("config"))
+    except ConfError as error:
+        raise UsageError(str(error), REFUSED_EXIT) from None
+    line = next((line for line in lines if line.is_for(command.array)), None)
+    return line is not None and not _names_one_of(line, known)
 
 
 def _names_one_of(line: ArrayLine, known: frozenset[str]) -> bool:
-    return any(_among(word, known) for word in (line.uuid, values.without_host(line.name)))
+    from glob import iglob  # noqa: PLC0415
+
+    if line.uuid or line.name:
+        return _among(line.uuid or values.without_host(line.name), known)
+    return any(could_be_ours(path) for pattern in line.devices for path in iglob(pattern))
 
 
 def _incremental(command: Command) -> bool:

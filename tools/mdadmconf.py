@@ -5,8 +5,12 @@ Source of the syntax: that page, and mdadm 4.2, config.c (keywords may be shorte
 
 from __future__ import annotations
 
+import codecs
+import os
 import re
 from collections.abc import Iterator, Mapping
+from functools import cache
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from mdcluster.devnames import plain_name
@@ -33,6 +37,15 @@ class ArrayLine(NamedTuple):
     uuid: str
     name: str
     spares: int | None = None
+    devices: tuple[str, ...] = ()
+
+    def is_for(self, device: str) -> bool:
+        """`/dev/md0`, `/dev/md/0`, `md0` and `0` are one name (config.c, devname_matches)."""
+        return bool(self.device) and _short(self.device) == _short(device)
+
+
+def _short(device: str) -> str:
+    return re.sub(r"^md(?=[0-9])", "", plain_name(device).removeprefix("/dev/"))
 
 
 class Conf(NamedTuple):
@@ -45,9 +58,9 @@ class Conf(NamedTuple):
     spares: Mapping[str, int] = {}
 
 
-def read_arrays(path: str) -> list[ArrayLine]:
+def read_arrays(path: str | None) -> list[ArrayLine]:
     """In their order; arrays to be ignored are left out."""
-    return [] if path in NO_FILES else parse_arrays(_read(path))
+    return parse_arrays(_text(path))
 
 
 def parse_arrays(text: str) -> list[ArrayLine]:
@@ -63,7 +76,7 @@ def load(path: str | None) -> Conf:
 def device_words(path: str | None) -> list[str]:
     """What DEVICE lines name: patterns, and words like ``partitions``."""
     found = (words for keyword, words in _lines(_text(path)) if keyword == "devices")
-    return [word for words in found for word in words]
+    return [word if "/" in word else word.lower() for words in found for word in words]
 
 
 def _text(path: str | None) -> str:
@@ -71,13 +84,8 @@ def _text(path: str | None) -> str:
         return ""
     if path:
         return _read(path)
-    for file in FILES:
-        try:
-            return _read(file)
-        except ConfError as error:
-            if not isinstance(error.__context__, OSError):
-                raise
-    return ""
+    file = next((file for file in FILES if os.access(file, os.R_OK)), FILES[0])
+    return "\n".join(_read(one) for one in (file, f"{file}.d") if os.access(one, os.R_OK))
 
 
 def parse(text: str) -> Conf:
@@ -99,14 +107,27 @@ def parse(text: str) -> Conf:
 
 
 def _read(path: str) -> str:
+    """A file, or the *.conf files of a directory by name (config.c, conf_file_or_dir)."""
     try:
-        raw = read_bounded(path, FILE_BYTES_MAX)
+        if os.path.isdir(path):
+            names = sorted(name for name in os.listdir(path) if re.fullmatch(r"[^.].*\.conf", name))
+            files = (os.path.join(path, name) for name in names)
+            return "\n".join(_read(file) for file in files if os.path.isfile(file))
+        raw = (_read_pipe if Path(path).is_fifo() else read_bounded)(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
         raise ConfError(f"{path} cannot be read: {why}") from None
     if len(raw) > FILE_BYTES_MAX:
         raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
-    return raw.decode("utf-8-sig", "replace")
+    utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
+    if "\0" in text:
+        raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
+    return text.lstrip()  # an indented first line does not continue the previous file
+
+
+_read_pipe = cache(read_bounded)
+"""A pipe, as in --config=<(...), can be read only once."""
 
 
 def _lines(text: str) -> Iterator[tuple[str, list[str]]]:
@@ -139,7 +160,8 @@ def _array_line(words: list[str]) -> ArrayLine:
         elif not device:
             device = word
     spares = _number(given.get("spares", ""), 4)
-    return ArrayLine(device, given.get("uuid", ""), given.get("name", ""), spares)
+    devices = tuple(filter(None, given.get("devices", "").split(",")))
+    return ArrayLine(device, given.get("uuid", ""), given.get("name", ""), spares, devices)
 
 
 def _spares(line: ArrayLine) -> dict[str, int]:

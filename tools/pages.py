@@ -24,8 +24,13 @@ unchanged (see [CONTROL.md](CONTROL.md)).
 | standing | meaning |
 |---|---|
 | same | as in mdadm |
-| cluster-wide | as in mdadm, and true on every node when it returns |
+| cluster-wide | acts or reports for all nodes; otherwise as in mdadm, except as noted |
+| differs | works, with the difference noted |
+| ignored | accepted, and has no effect |
 | refused | the cluster cannot honour it; the reason is what mdcadm answers |
+
+mdadm silently drops an action that no device follows (`--detail x --stop`) and one of two options
+that contradict each other. mdcadm refuses these, unless the dropped action only reports or waits.
 """
 _OWN_HEAD: Final = """
 ## Options that mdadm does not have

@@ -17,7 +17,7 @@ from mdcluster.tools.cli.command import (
     Command,
     Step,
 )
-from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.cli.options import Mode, Standing
 from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.cli.values import UsageError
 
@@ -35,6 +35,9 @@ ON_ARRAYS: Final = {
     *SCOPED_ACTIONS,
 }
 """Those on arrays; the others are on either, or on something else."""
+_SCANNING: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
+_IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
+"""mdadm takes these with any of its actions, and ignores them where they mean nothing."""
 _ON_ALL: Final = ("pause", "resume")
 """Those that are on all arrays if none is named."""
 
@@ -60,12 +63,11 @@ def _check_refused(command: Command) -> None:
 def _check_formats(command: Command) -> None:
     """Which output options go with what, and which exclude each other."""
     formats = [name for name in ("brief", "export", "json") if command.has(name)]
-    if len(formats) > 1:
-        first, second = formats[:2]
-        raise UsageError(f"--{first} and --{second} contradict each other: give one of them")
+    if len(formats) > 1 and command.has("json"):
+        raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
     actions = {step.action for step in command.steps}
     for name in ("brief", "export"):
-        if command.has(name) and not actions <= _FORMATTED:
+        if command.has(name) and OPTIONS[command.action].standing is Standing.OWN:
             raise UsageError(f"--{name} is only meaningful with --detail or --examine")
     if command.has("dry-run") and not _changes(command, actions):
         raise UsageError("--dry-run is only meaningful with a change")
@@ -92,10 +94,8 @@ def _check_misc(command: Command) -> None:
             raise UsageError(f"No devices to {action}")
         if action in _ON_ALL:
             return
-        if not command.has("scan") or action == "run":
+        if not command.has("scan") or action not in _SCANNING:
             raise UsageError("No devices given.")
-    elif command.has("scan") and action == "stop":
-        raise UsageError("--stop not meaningful with both --scan and a device name.")
     if action == "adopt":
         _no_doubles(command.devices)
         if "name" in command.given:
@@ -116,8 +116,10 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("name", ("adopt", "update-subarray")),
         ("sparc2.2", ("examine",)),
         ("kinds", ("events",)),
-        ("scan", ("detail", "examine", "stop", "run", "wait", "wait-clean", "detail-platform")),
+        ("scan", _SCANNING),
     ):
+        if name in _IGNORED_IN_MISC and OPTIONS[action].standing is not Standing.OWN:
+            continue
         if command.has(name) and action not in actions:
             places = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {places}")
@@ -197,10 +199,8 @@ def _check_create_devices(command: Command, disks: int, spares: int) -> None:
 
 def _check_assemble(command: Command) -> None:
     given = command.given
-    if "bitmap" in given:
-        raise UsageError(
-            "no need to specify --bitmap when assembling: every member has its bitmaps"
-        )
+    if given.get("bitmap", "internal") not in ("internal", "clustered"):
+        raise UsageError("--assemble takes no bitmap file: bitmaps are on the members")
     for name, check in (("uuid", values.uuid), ("metadata", values.metadata)):
         if name in given:
             check(given[name])
@@ -245,6 +245,8 @@ def _check_manage(command: Command) -> None:
 def _check_grow(command: Command) -> None:
     """Source: mdadm Grow.c (Grow_reshape)."""
     given = command.given
+    if "level" in given and not {"size", "raid-devices", "bitmap"} & set(given):
+        raise UsageError("an array keeps its level: its data would have to be moved", REFUSED_EXIT)
     if "bitmap" in given:
         _check_grow_bitmap(command)
         return

@@ -50,7 +50,14 @@ _TWICE: Final = {
 }
 """mdadm's words where an option that takes a value is given a second time."""
 _OF_MISC: Final = (Kind.ACTION, Kind.LONE, Kind.SCOPED, Kind.NODE)
-_LAST_WINS: Final = ("prefer", "homehost", "auto", "symlinks", "write-behind", "socket")
+_LAST_WINS: Final = (
+    *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
+    *("home-cluster", "bitmap-chunk", "consistency-policy"),
+)
+_FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
+_HARMLESS: Final = {"detail", "query", "wait", "wait-clean"}
+"""mdadm drops an action that no device follows. We do so only for these: Pacemaker's Raid1 agent
+runs `--stop ARRAY --wait-clean -W`."""
 
 
 def parse(words: Sequence[str]) -> Command | Plea:
@@ -172,7 +179,7 @@ class _Parser:
     def _misc_action(self, option: Option, value: str) -> None:
         """Set what is done with the devices that follow; --query only if nothing else is."""
         before = self.action
-        if self.unused == "query":
+        if self.unused == "query" or {self.unused, option.name} <= _HARMLESS:
             before = self.unused = ""
         if self.unused and self.unused != option.name and option.kind is Kind.ACTION:
             raise UsageError(f"--{option.name} cannot be given with --{before}: no device between")
@@ -190,6 +197,8 @@ class _Parser:
 
     def _remember(self, option: Option, value: str) -> None:
         old = self.given.get(option.name)
+        if old == value or (old is not None and option.name in _FIRST_WINS):
+            return
         if old is not None and option.value and option.name not in _LAST_WINS:
             text = _TWICE.get(option.name, f"--{option.name} given twice: {{old}} and {{new}}")
             raise UsageError(text.format(old=old, new=value))
@@ -218,7 +227,7 @@ class _Parser:
             self.unused = ""
 
     def _finish_action(self) -> None:
-        if self.unused:
+        if self.unused and self.unused not in _HARMLESS:
             raise UsageError(f"--{self.unused} needs a device after it")
 
     # --- the whole -------------------------------------------------------------------

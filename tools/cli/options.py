@@ -39,6 +39,8 @@ class Standing(StrEnum):
 
     SAME = "same"
     CLUSTER = "cluster-wide"  # the same, and true on every node when it returns
+    DIFFERS = "differs"
+    IGNORED = "ignored"
     REFUSED = "refused"
     OWN = "own"  # mdadm has no such option
 

@@ -97,7 +97,8 @@ For others the command is handed over to mdadm as it is, see mdadm --{mode} --he
 """
 CONFIG_TEXT: Final = """\
 --check-timing reads mdcluster.toml (mdcluster.toml(5)). Arrays and members need no configuration
-file: the cluster knows them, and finds its members by their superblocks.
+file: the cluster knows them, and finds its members by their superblocks. With --assemble,
+--examine --scan and --monitor, --config names an mdadm.conf(5) or a directory of *.conf files.
 """
 
 

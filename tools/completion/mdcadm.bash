@@ -10,11 +10,11 @@ _mdcadm() {
     --metadata) words="1.2" ;;
     --consistency-policy) words="bitmap" ;;
     --bitmap) words="internal clustered none" ;;
-    --config|--path|--program|--pid-file|--socket) COMPREPLY=($(compgen -f -- "$cur")); return ;;
+    --backup-file|--config|--program|--pid-file|--socket) COMPREPLY=($(compgen -f -- "$cur")); return ;;
     --transfer|--fence-ack|--admit) words="$(_mdcadm_names nodes)" ;;
     *)
       case "$cur" in
-        -*) words="--create --assemble --manage --grow --misc --monitor --detail --examine --examine-bitmap --examine-badblocks --query --wait --wait-clean --cluster --mdstat --why --events --watch --history --kinds --check-timing --stop --run --readonly --readwrite --action --zero-superblock --reload --adopt --release --forget --pause --resume --transfer --fence-ack --admit --fail --remove --add --add-spare --re-add --replace --with --level --raid-devices --spare-devices --chunk --layout --size --data-offset --assume-clean --bitmap --bitmap-chunk --consistency-policy --nodes --home-cluster --metadata --name --uuid --scan --config --daemonise --force --no-degraded --auto --symlinks --path --test --mail --program --increment --delay --oneshot --pid-file --syslog --everywhere --no-sharing --brief --export --no-devices --prefer --homehost --offroot --json --dry-run --verbose --quiet --socket --help --help-options --version" ;;
+        -*) words="--create --assemble --manage --grow --misc --monitor --detail --examine --examine-bitmap --examine-badblocks --query --wait --wait-clean --cluster --mdstat --why --events --watch --history --kinds --check-timing --stop --run --readonly --readwrite --action --zero-superblock --reload --adopt --release --forget --pause --resume --transfer --fence-ack --admit --fail --remove --add --add-spare --re-add --replace --with --nofailfast --level --raid-devices --spare-devices --chunk --layout --size --data-offset --assume-clean --bitmap --bitmap-chunk --consistency-policy --nodes --home-cluster --backup-file --invalid-backup --freeze-reshape --metadata --name --uuid --scan --config --daemonise --force --no-degraded --auto --symlinks --test --mail --program --increment --delay --oneshot --pid-file --syslog --everywhere --no-sharing --brief --export --no-devices --prefer --homehost --offroot --json --dry-run --verbose --quiet --socket --help --help-options --version" ;;
         *) COMPREPLY=($(compgen -W "$(_mdcadm_names arrays)" -- "$cur") $(compgen -f -- "$cur"))
            return ;;
       esac ;;

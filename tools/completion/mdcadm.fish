@@ -42,6 +42,7 @@ complete -c mdcadm -l add-spare -d 'take them in as spares'
 complete -c mdcadm -l re-add -d 'take members in again that were out'
 complete -c mdcadm -l replace -d 'have a spare take the role of the devices that follow'
 complete -c mdcadm -l with -d 'the spares for that, in the same order'
+complete -c mdcadm -l nofailfast -d 'not so for the devices that follow'
 complete -c mdcadm -l level -d 'raid1 or raid10' -x -a 'raid1 raid10'
 complete -c mdcadm -l raid-devices -d 'number of active devices' -r
 complete -c mdcadm -l spare-devices -d 'number of spares' -r
@@ -55,6 +56,9 @@ complete -c mdcadm -l bitmap-chunk -d 'size of what one bit stands for' -r
 complete -c mdcadm -l consistency-policy -d 'resync, bitmap, journal or ppl' -x -a 'bitmap'
 complete -c mdcadm -l nodes -d 'number of nodes with a bitmap' -r
 complete -c mdcadm -l home-cluster -d 'name of the cluster' -r
+complete -c mdcadm -l backup-file -d 'where to keep what a reshape moves' -r
+complete -c mdcadm -l invalid-backup -d 'go on although the backup file is of no use'
+complete -c mdcadm -l freeze-reshape -d 'start it without going on with a reshape'
 complete -c mdcadm -l metadata -d 'superblock version - 1.2' -x -a '1.2'
 complete -c mdcadm -l name -d 'name of the array' -r
 complete -c mdcadm -l uuid -d 'UUID of the array' -r
@@ -65,7 +69,6 @@ complete -c mdcadm -l force -d 'override what is refused for safety'
 complete -c mdcadm -l no-degraded -d 'do not start what misses members'
 complete -c mdcadm -l auto -d 'create device nodes' -r
 complete -c mdcadm -l symlinks -d 'create links to device nodes' -r
-complete -c mdcadm -l path -d 'where a device was that is gone' -r
 complete -c mdcadm -l test -d 'exit code tells the state of the array'
 complete -c mdcadm -l mail -d 'whom to tell' -r
 complete -c mdcadm -l program -d 'what to run at each event' -r

@@ -196,7 +196,7 @@ def test_a_line_of_mdadms_configuration_may_name_an_array_of_the_cluster(host: H
     (host.root / "mdadm.conf").write_text(f"ARRAY /dev/md9 UUID={ARRAYS.arrays[0].uuid}\n")
     with FakeDaemon(host.socket, answers({**NONE, "arrays": ARRAYS})):
         code, err, words = host.run("-A /dev/md9")
-    assert (code, words, err) == (1, None, "mdcadm: there is no array\n")
+    assert (code, words) == (1, None) and "there is no array" in err
 
 
 def test_without_a_daemon_only_what_is_certain_is_handed_over(host: Host) -> None:
@@ -228,14 +228,14 @@ ARRAY <ignore> UUID=1
 array UUID=2 metadata=1.2
 """
     assert mdadmconf.parse_arrays(text) == [
-        ("/dev/md0", "3aaa0122:29827cfa:5331ad66:ca767371", "", None),
-        ("/dev/md/x", "", "host:a b", None),
-        ("", "2", "", None),
+        ("/dev/md0", "3aaa0122:29827cfa:5331ad66:ca767371", "", None, ()),
+        ("/dev/md/x", "", "host:a b", None, ()),
+        ("", "2", "", None, ()),
     ]
     assert mdadmconf.read_arrays("partitions") == []
     big = tmp_path / "big"
     big.write_bytes(b"#" * ((1 << 20) + 1))
-    for path, said in ((str(big), "larger than"), (str(tmp_path), "read"), ("\0", "read")):
+    for path, said in ((str(big), "larger than"), (f"{tmp_path}/none", "read"), ("\0", "read")):
         with pytest.raises(mdadmconf.ConfError, match=said):
             mdadmconf.read_arrays(path)
 
