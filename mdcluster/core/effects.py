@@ -315,6 +315,7 @@ class Fence:
     name: the node's line of clusterips. heard_ms: since when, on this node's clock, it has had
     no request of that life that it could grant. succeeded_ms: when it first saw the node live
     another life, or NEVER. closed: its daemon has ended, while its host went on.
+    delay_ms: the rest of the fence delay; until it is 0, providers may only observe the host.
     """
 
     life: Life
@@ -322,6 +323,7 @@ class Fence:
     heard_ms: int
     succeeded_ms: int
     closed: bool = False
+    delay_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,8 @@ Rules of this file:
 * a voter that heard a writer less than `sticky_ms` ago votes for nobody else, except for
   the successor that this very writer named;
 * a starting or newly admitted voter withholds its vote for `withhold_ms`;
+* slow disks cost time, not terms: a node starts no campaign while its vote is being stored, and
+  a candidate counts late votes until it enters another term;
 * a candidate that is shown a newer voter set needs a quorum of that one, too;
 * the lease counts from the send time of a round that a quorum acknowledged; a writer
   without a lease, or that sees a higher term, is no writer any more;
@@ -78,6 +80,8 @@ class Election:
         self._was_voter = False
         self._votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
+        self._campaign_term = 0  # the term whose votes this node is counting
+        self._storing: tuple[int, int] | None = None  # term and time of a vote not yet durable
         # the writer's lease
         self._rounds: dict[int, int] = {}  # round -> send time
         self._acked_ms: dict[NodeId, int] = {}  # node -> send time of its last acked round
@@ -156,7 +160,7 @@ class Election:
         """Nobody was heard for a whole time-out: ask around."""
         if not self.is_voter or self.is_writer:
             return
-        if self.withheld or self.broken:
+        if self.withheld or self.broken or self._is_storing_vote():
             self._arm()
             return
         self._attempts += 1
@@ -169,7 +173,8 @@ class Election:
 
     def _ask(self, message: PreVote | RequestVote) -> None:
         for node in self._peers():
-            self._env.send(node, message)
+            # A request promises nothing. Behind an fsync it would let rivals split the vote.
+            self._env.send(node, message, urgent=isinstance(message, RequestVote))
 
     def _peers(self) -> Iterable[NodeId]:
         """All other nodes that have, or may have, a vote."""
@@ -269,6 +274,7 @@ class Election:
         self._votes = {}
         term = self._ledger.term + 1
         self._ledger.enter(term, self._env.me.node)
+        self._campaign_term, self._storing = term, (term, self._env.now_ms)
         self._forget_writer()
         request = RequestVote(term, self.lines_digest, transfer)
         # The own vote counts once it is durable: it comes back through the lane.
@@ -311,7 +317,25 @@ class Election:
         self._forget_writer()
         self._ledger.enter(msg.term, sender.node)
         self._env.send(sender.node, self._vote(True, ""))
+        # This empty vote comes back through the lane once the real one is durable.
+        self._storing = msg.term, self._env.now_ms
+        self._env.send(self._env.me.node, Vote(msg.term, False, "", (), ()))
         self._arm()
+
+    def _is_storing_vote(self) -> bool:
+        return self._storing is not None and self._storing[0] == self._ledger.term
+
+    def _on_vote_stored(self) -> None:
+        """Postpone the next campaign by the time that took: other disks may be as slow."""
+        storing, self._storing = self._storing, None
+        at_ms = self._env.timers.at_ms((TIMER,))
+        if storing is not None and at_ms is not None and self.writer is None:
+            took_ms = min(self._env.now_ms - storing[1], self._env.timing.write_deadline_ms)
+            self._env.timers.set((TIMER,), at_ms + took_ms)
+
+    def counts_votes(self) -> bool:
+        campaigning = self.role in (Role.CANDIDATE, Role.PRE_CANDIDATE)
+        return campaigning and self._campaign_term == self._ledger.term
 
     def _vote(self, granted: bool, why: str) -> Vote:
         ledger = self._ledger
@@ -320,7 +344,9 @@ class Election:
         return Vote(ledger.term, granted, why, vector, projected)
 
     def on_vote(self, sender: Life, msg: Vote) -> None:
-        if self.role is not Role.CANDIDATE or msg.term != self._ledger.term or not msg.granted:
+        if sender == self._env.me:
+            self._on_vote_stored()
+        if not self.counts_votes() or msg.term != self._ledger.term or not msg.granted:
             return
         if self.broken:  # since it stood
             return
@@ -355,6 +381,7 @@ class Election:
             for key, stamp in vote.projected:
                 projected[key] = max(stamp, projected.get(key, stamp))
         self.role = Role.WRITER
+        self._campaign_term = 0  # a term is won once
         self.writer = self._env.me.node
         self.ready = False
         self.handing_over = None

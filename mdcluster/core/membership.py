@@ -8,6 +8,7 @@ Rules of this file:
   holds the writes of all its arrays;
 * silence proves nothing: a silent node is suspect, then evicted, but what depends on its
   end waits until a fence provider confirms it, or it answers again;
+* no provider may act on a host before it has been silent for `fence_delay_ms`;
 * a daemon may end, and be started again, while its host goes on: providers are told;
 * a provider that goes by time counts from the last request for an I/O lease that could be
   granted: nothing else that a node says lets it write for longer. So a life that is to be
@@ -43,6 +44,7 @@ class Peer:
         self.since_ms = now_ms
         self.last_ack_ms = now_ms
         self.silent_ms = now_ms  # since when it has not been heard
+        self.absent_ms = 0  # the former writer's silence before this term
         self.acked = False  # at all, in this term
         self.ask = 0
         self.file_digest = ""
@@ -150,6 +152,9 @@ class Membership:
             node, heard_ms = former
             timing = self._env.timing
             self.peers[node].silent_ms = max(heard_ms, now + timing.suspect_ms - timing.evict_ms)
+            # At most one election timeout: for any longer, this node may have been the absent one.
+            timeout_ms = 2 * timing.election_max_ms - timing.election_min_ms
+            self.peers[node].absent_ms = min(now - heard_ms, timeout_ms)
         self.reports = {}
         self.fencing = {}
         self.beat()
@@ -322,7 +327,17 @@ class Membership:
         name = voter.name if voter is not None else self._env.name_of(life.node)
         succeeded_ms = self._seen_ms[life.node] if self._has_successor(life) else NEVER
         closed = life.node in self._closed
-        self._env.emit(Fence(life, name, self.heard_ms(life), succeeded_ms, closed=closed))
+        delay_ms = self._delay_left_ms(life)
+        if delay_ms:
+            self._env.after(("fence", life.node, life.boot_id, "delay"), delay_ms)
+        self._env.emit(Fence(life, name, self.heard_ms(life), succeeded_ms, closed, delay_ms))
+
+    def _delay_left_ms(self, life: Life) -> int:
+        silent_ms = self._env.now_ms - self.heard_ms(life)
+        peer = self.peers.get(life.node)
+        if peer is not None and not peer.acked:
+            silent_ms += peer.absent_ms
+        return max(self._env.timing.fence_delay_ms - silent_ms, 0)
 
     def on_fence_waits(self, ev: FenceWaits) -> None:
         if ev.life in self.fencing:

@@ -28,6 +28,9 @@ SPREAD_MIN_MS = 100
 WATCHDOG_PERIODS = 3
 """Watchdog periods that may pass from the last feed within the lease to the reset."""
 
+FEED_MAX_MS = 500
+"""Frequent feeding leaves a paused daemon nearly the whole watchdog timeout to recover in."""
+
 WATCHDOG_STEP_MS = 1000
 """Linux sets a watchdog in whole seconds (WDIOC_SETTIMEOUT, Documentation/watchdog)."""
 
@@ -41,18 +44,18 @@ class Timing:
     wrong with a set can be told at once.
     """
 
-    heartbeat_ms: int = 120
-    lease_ms: int = 500
-    election_min_ms: int = 560
-    election_max_ms: int = 760
+    heartbeat_ms: int = 250
+    lease_ms: int = 2000
+    election_min_ms: int = 2100
+    election_max_ms: int = 2500
     drift_ppm: int = 2000
-    io_lease_ms: int = 700
+    io_lease_ms: int = 3000
     grace_ms: int = 300
-    suspect_ms: int = 400
-    evict_ms: int = 1000
-    apply_deadline_ms: int = 5000
-    prepare_deadline_ms: int = 5000
-    probe_deadline_ms: int = 2000
+    suspect_ms: int = 1500
+    evict_ms: int = 3200
+    apply_deadline_ms: int = 10000
+    prepare_deadline_ms: int = 10000
+    probe_deadline_ms: int = 4000
     hold_deadline_ms: int = 5000
     write_deadline_ms: int = 10000
     device_timeout_ms: int = 30000
@@ -61,6 +64,7 @@ class Timing:
     retry_max_ms: int = 2000
     checkpoint_ms: int = 1000
     hold_target_ms: int = 100
+    fence_delay_ms: int = 6500
 
     def shrink(self, span_ms: int) -> int:
         """What a clock may count (ms) so that no more than ``span_ms`` truly pass."""
@@ -125,7 +129,7 @@ class Timing:
     @property
     def watchdog_feed_ms(self) -> int:
         """From one feed of the watchdog to the next."""
-        return self.watchdog_ms // 4
+        return min(self.watchdog_ms // 4, FEED_MAX_MS)
 
     @property
     def landed_ms(self) -> int:
@@ -167,6 +171,7 @@ _LIMITS: dict[str, tuple[int, int]] = {
     "drift_ppm": (1, 100_000),
     "io_lease_ms": (1, 2 * _MINUTE_MS),
     "watchdog_ms": (0, 10 * _MINUTE_MS),
+    "fence_delay_ms": (0, 10 * _MINUTE_MS),
 }
 _LIMITS_ELSE = (1, 60 * _MINUTE_MS)
 
@@ -336,11 +341,11 @@ RULES: tuple[Rule, ...] = (
         "an election reboots nobody",
         "2 x (2 x election_max_ms - election_min_ms) on any clock",
         lambda t: t.outlast(2 * (2 * t.election_max_ms - t.election_min_ms)),
-        "lease_usable_ms + grace_ms + 3/4 watchdog_ms",
+        "lease_usable_ms + grace_ms + watchdog_ms - watchdog_feed_ms",
         lambda t: t.lease_usable_ms + t.grace_ms + t.watchdog_ms - t.watchdog_feed_ms,
         "While there is no writer no I/O lease is renewed, and the old writer's ends with its "
         "lease; one failed election and a second good one must pass before the watchdog of a "
-        "healthy node, fed every quarter of its time, fires. A voter of lower priority stands "
+        "healthy node fires. A voter of lower priority stands "
         "one spread later than election_max_ms.",
         raises=("watchdog_ms",),
         lowers=("election_max_ms",),
@@ -450,6 +455,8 @@ def proof(timing: Timing) -> list[str]:
         "have stopped, nothing it sent can land after that.",
         f"suspect_ms = {timing.suspect_ms}: keep it below the failure detection of the file "
         "system or cluster stack above, which may replay its journal from then on.",
+        f"fence_delay_ms = {timing.fence_delay_ms}: no fence agent runs before a node has been "
+        "silent for this long.",
     ]
     lines += [f"VIOLATED {text}" for text in _out_of_limits(timing)]
     for rule in RULES:

@@ -94,6 +94,8 @@ class AgentFence:
             return (
                 f"the daemon of {ask.name} has ended, not its host: it may start for {left_ms} ms"
             )
+        if ask.delay_ms:
+            return f"{ask.name} has {ask.delay_ms} ms left to answer (timing.fence_delay_ms)"
         failed = self._failed.get(ask.life)
         left_ms = failed.again_ms - self._clock_ms() if failed is not None else 0
         if failed is not None and left_ms > 0:

@@ -68,7 +68,7 @@ class Lab(Cluster):
 def lab(base: Path, nodes: int) -> Iterator[Lab]:
     """All nodes up, an empty directory of images, default settings."""
     base.mkdir()
-    with Lab(base, nodes) as made:
+    with Lab(base, nodes, default_timings=True) as made:
         made.start_all()
         yield made
 

@@ -29,6 +29,7 @@ from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, Verb
+from tests.timings import with_short_timings
 
 LIMIT_S = 20.0
 """Longest wait for anything; a cluster that works needs a tenth of it."""
@@ -222,13 +223,15 @@ class Daemon:
 class Cluster:
     """Daemons that share a clusterips file, a lock directory and images."""
 
-    def __init__(self, base: Path, nodes: int = 3, *, settings: str = "") -> None:
-        """settings: more of mdcluster.toml, for all nodes."""
+    def __init__(
+        self, base: Path, nodes: int = 3, *, settings: str = "", default_timings: bool = False
+    ) -> None:
+        """settings: more of mdcluster.toml, for all nodes. Timings are short unless asked."""
         self.base = base
         self.images = base / "images"
         self.images.mkdir()
         self.clusterips = base / "clusterips"
-        self._settings = settings
+        self._settings = settings if default_timings else with_short_timings(settings)
         self.daemons: dict[str, Daemon] = {}
         names = [chr(ord("a") + number) for number in range(nodes)]
         for name, port in zip(names, free_ports(nodes), strict=True):

@@ -116,7 +116,7 @@ class DemoCluster(Cluster):
     """Three nodes on loopback, and images in a directory that all of them look into."""
 
     def __init__(self, base: Path) -> None:
-        super().__init__(base, settings=SETTINGS)
+        super().__init__(base, settings=SETTINGS, default_timings=True)
         self.feed = Feed(list(self.daemons.values()))
         self.changes_s: list[float] = []
 

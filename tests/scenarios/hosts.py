@@ -11,6 +11,7 @@ from typing import Any
 from mdcluster.core import effects as fx
 from mdcluster.core import events as ev
 from mdcluster.core.ledger import without_gone
+from mdcluster.core.messages import Vote
 from mdcluster.core.model import (
     ArrayId,
     ClusterState,
@@ -201,7 +202,8 @@ class Host(Md):
         to = self.world.hosts.get(str(effect.to))
         start = to.starts if to is not None and to.outlives else None
         parcel = Parcel(self.life, effect.to, effect.message, start)
-        self.world.note(parcel.text)
+        if effect.message != Vote(effect.message.term, False, "", (), ()):  # a voter's own receipt
+            self.world.note(parcel.text)
         self.world.send(parcel)
 
     def _run_lane(self) -> None:
@@ -284,7 +286,9 @@ class Host(Md):
             self.event(ev.Fenced(life, "it has ended", heard_ms))
             return
         if effect.name in self.world.agent_works:
-            if effect.closed and self.world.now_ms < heard_ms + RESTART_MS:
+            if effect.delay_ms:
+                waits.append("agent: the fence delay is running")
+            elif effect.closed and self.world.now_ms < heard_ms + RESTART_MS:
                 waits.append("agent: its daemon may be restarted")
             elif self.world.switch_off(effect.name):
                 self.event(ev.Fenced(life, "agent", heard_ms))

@@ -194,7 +194,11 @@ class Nature:
 
     def do_watchdogs(self, ms: str) -> None:
         """watchdogs 2000: every host has one, with this timeout; before `cluster` or `start`."""
-        self.world.timing = replace(Timing(), watchdog_ms=int(ms))
+        self.world.timing = replace(self.world.timing, watchdog_ms=int(ms))
+
+    def do_default_timings(self) -> None:
+        """The shipped timings instead of the short ones; before all other commands."""
+        self.world.timing = Timing()
 
     def do_agent(self, name: str, what: str) -> None:
         """agent c works (or fails): there is a fence agent that can switch host c off."""

@@ -21,9 +21,9 @@ from mdcluster.core.model import (
     Stamp,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.timing import Timing
 from tests.scenarios import words
 from tests.scenarios.script import ScenarioError
+from tests.timings import short
 
 STEP_MS = 1
 EVENTS_MAX = 200_000
@@ -92,7 +92,7 @@ class World:
         self.hosts: dict[str, Peer] = {}
         self.disks: dict[DeviceId, Disk] = {}
         self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # slot -> dirty chunks
-        self.timing = Timing()
+        self.timing = short()
         self.differing: dict[ArrayId, set[int]] = {}  # chunks, and no bit says so
         self.fence_works: set[Life] = set()
         self.agent_works: dict[str, bool] = {}  # by name of the host; none: there is no agent

@@ -34,20 +34,21 @@ from tests.sim.disks import Disk
 from tests.sim.hosts import Core, Host
 from tests.sim.network import Network, Weather
 from tests.sim.workload import Workload
+from tests.timings import short
 
 if TYPE_CHECKING:
     from tests.sim.words import Words
 
 TRACE_MASK = (1 << 61) - 1
 
-SIM_TIMING = Timing(
+SIM_TIMING = short(
     apply_deadline_ms=1600,
     prepare_deadline_ms=1600,
     probe_deadline_ms=1200,
     hold_deadline_ms=1600,
     checkpoint_ms=300,
 )
-"""The default timings, but for deadlines short enough to be met within a short run."""
+"""Timings and deadlines short enough to be met within a short run."""
 
 WATCHDOG_TIMING = replace(
     SIM_TIMING, watchdog_ms=2000, device_timeout_ms=1500, write_deadline_ms=1400

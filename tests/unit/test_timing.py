@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from mdcluster.core.timing import (
     CLOCK_TICK_MS,
+    LEVEL_2_DEFAULTS,
     RULES,
     Rule,
     Timing,
@@ -20,6 +21,7 @@ from mdcluster.core.timing import (
     violations,
     withhold_after,
 )
+from tests.timings import short
 
 PPM = 1_000_000
 drifts = st.integers(1, 100_000)
@@ -29,15 +31,15 @@ spans = st.integers(1, 120_000)
 @st.composite
 def timings(draw: st.DrawFn) -> Timing:
     """Any set within the limits."""
-    return Timing(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
+    return short(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
 
 
 def test_defaults_are_safe() -> None:
-    assert violations(Timing()) == []
+    assert violations(Timing()) == violations(short()) == []
 
 
-def test_derived_defaults() -> None:
-    timing = Timing()
+def test_derived_spans() -> None:
+    timing = short()
     assert timing.lease_usable_ms == 499
     assert timing.sticky_ms == timing.withhold_ms == 502
     assert timing.io_lease_usable_ms == 698
@@ -45,7 +47,7 @@ def test_derived_defaults() -> None:
 
 
 def test_the_watchdog_counts_three_times() -> None:
-    timing = Timing(watchdog_ms=10_000)
+    timing = short(watchdog_ms=10_000)
     assert violations(timing) == []
     sum_ms = 700 + 300 + 3 * 10_000 + 30_000
     fence_ms = timing.watchdog_fence_ms
@@ -56,7 +58,7 @@ def test_the_watchdog_counts_three_times() -> None:
 @given(drifts, spans)
 def test_who_stops_is_early_and_who_waits_is_late(drift_ppm: int, span_ms: int) -> None:
     """By exact fractions: against the slowest and the fastest clock, and one lost tick."""
-    timing = Timing(drift_ppm=drift_ppm)
+    timing = short(drift_ppm=drift_ppm)
     slow, fast = Fraction(PPM - drift_ppm, PPM), Fraction(PPM + drift_ppm, PPM)
     assert timing.shrink(span_ms) / slow <= span_ms
     assert (timing.stretch(span_ms) - CLOCK_TICK_MS) / fast >= span_ms
@@ -67,7 +69,7 @@ def test_who_stops_is_early_and_who_waits_is_late(drift_ppm: int, span_ms: int) 
 @given(drifts, st.integers(1, 60_000))
 def test_two_gates_are_never_open_together(drift_ppm: int, lease_ms: int) -> None:
     """Slowest writer, fastest voter, no delay on the way, the voter's clock read a tick early."""
-    timing = Timing(drift_ppm=drift_ppm, lease_ms=lease_ms)
+    timing = short(drift_ppm=drift_ppm, lease_ms=lease_ms)
     gate_shut = Fraction(timing.lease_usable_ms * PPM, PPM - drift_ppm)
     for wait_ms in (timing.sticky_ms, timing.withhold_ms):
         voter_free = Fraction((wait_ms - CLOCK_TICK_MS) * PPM, PPM + drift_ppm)
@@ -76,32 +78,32 @@ def test_two_gates_are_never_open_together(drift_ppm: int, lease_ms: int) -> Non
 
 @given(st.integers(1, 60_000), st.integers(1, 60_000))
 def test_a_longer_lease_of_the_last_life_is_waited_for(before_ms: int, lease_ms: int) -> None:
-    timing = Timing(lease_ms=lease_ms)
+    timing = short(lease_ms=lease_ms)
     assert withhold_after(timing, before_ms) >= timing.withhold_ms
     assert withhold_after(timing, before_ms) >= replace(timing, lease_ms=before_ms).withhold_ms
 
 
 BROKEN = [
-    (Timing(heartbeat_ms=170), "lease survives two lost rounds"),
-    (Timing(election_min_ms=505), "own vote"),
-    (Timing(election_min_ms=505), "forgotten acknowledgement"),
-    (Timing(election_max_ms=640), "votes do not split for ever"),
-    (Timing(suspect_ms=239), "suspicion is not nervous"),
-    (Timing(suspect_ms=698), "suspected before it holds"),
-    (Timing(heartbeat_ms=240), "I/O lease survives two lost rounds"),
-    (Timing(evict_ms=700), "evicted after it holds"),
-    (Timing(grace_ms=99), "grace is enough to hold"),
-    (Timing(watchdog_ms=1000, election_max_ms=1100), "an election reboots nobody"),
-    (Timing(watchdog_ms=10_000, lease_ms=701, election_min_ms=800), "the writer's own I/O"),
-    (Timing(watchdog_ms=10_500), "watchdog in whole seconds"),
-    (Timing(apply_deadline_ms=1000), "apply_deadline outlasts eviction"),
-    (Timing(prepare_deadline_ms=1000), "prepare_deadline outlasts eviction"),
-    (Timing(probe_deadline_ms=1000), "probe_deadline outlasts eviction"),
-    (Timing(hold_deadline_ms=1000), "hold_deadline outlasts eviction"),
-    (Timing(probe_deadline_ms=5001), "probed before applied"),
-    (Timing(device_timeout_ms=10_000), "late before lost"),
-    (Timing(hold_target_ms=2501), "hold target below its deadline"),
-    (Timing(retry_min_ms=2001), "backoff grows"),
+    (short(heartbeat_ms=170), "lease survives two lost rounds"),
+    (short(election_min_ms=505), "own vote"),
+    (short(election_min_ms=505), "forgotten acknowledgement"),
+    (short(election_max_ms=640), "votes do not split for ever"),
+    (short(suspect_ms=239), "suspicion is not nervous"),
+    (short(suspect_ms=698), "suspected before it holds"),
+    (short(heartbeat_ms=240), "I/O lease survives two lost rounds"),
+    (short(evict_ms=700), "evicted after it holds"),
+    (short(grace_ms=99), "grace is enough to hold"),
+    (short(watchdog_ms=1000, election_max_ms=1100), "an election reboots nobody"),
+    (short(watchdog_ms=10_000, lease_ms=701, election_min_ms=800), "the writer's own I/O"),
+    (short(watchdog_ms=10_500), "watchdog in whole seconds"),
+    (short(apply_deadline_ms=1000), "apply_deadline outlasts eviction"),
+    (short(prepare_deadline_ms=1000), "prepare_deadline outlasts eviction"),
+    (short(probe_deadline_ms=1000), "probe_deadline outlasts eviction"),
+    (short(hold_deadline_ms=1000), "hold_deadline outlasts eviction"),
+    (short(probe_deadline_ms=5001), "probed before applied"),
+    (short(device_timeout_ms=10_000), "late before lost"),
+    (short(hold_target_ms=2501), "hold target below its deadline"),
+    (short(retry_min_ms=2001), "backoff grows"),
 ]
 
 
@@ -119,7 +121,7 @@ def test_every_inequality_has_a_case() -> None:
 
 
 def test_a_violation_says_what_to_change() -> None:
-    (text,) = violations(Timing(suspect_ms=200))
+    (text,) = violations(short(suspect_ms=200))
     assert text.startswith(
         "suspicion is not nervous: 2 x heartbeat_ms = 240 <= suspect_ms = 200 does not hold; "
         "raise suspect_ms from 200 to at least 240, or lower heartbeat_ms from 120 to at most 100. "
@@ -149,19 +151,19 @@ def test_every_set_gets_a_proof_that_agrees(timing: Timing) -> None:
 def test_values_out_of_limits_are_refused_by_name(name: str) -> None:
     low, high = limits(name)
     for value in (low - 1, high + 1, -(10**9), 10**12):
-        timing = Timing(**{name: value})
+        timing = short(**{name: value})
         assert violations(timing) == [f"{name} = {value}: expected {low} to {high}"]
         assert any("VIOLATED" in line or "expected" in line for line in proof(timing))
 
 
-@pytest.mark.parametrize("name", [f.name for f in fields(Timing)])
-def test_the_digest_covers_every_field(name: str) -> None:
-    changed = replace(Timing(), **{name: getattr(Timing(), name) + 1})
-    assert digest(changed) != digest(Timing())
+@pytest.mark.parametrize("name", LEVEL_2_DEFAULTS)
+def test_the_digest_covers_every_field_of_level_2(name: str) -> None:
+    changed = short(**{name: getattr(short(), name) + 1})
+    assert digest(changed) != digest(short())
 
 
 def test_the_proof_states_the_main_numbers() -> None:
-    text = "\n".join(proof(Timing(watchdog_ms=10_000)))
+    text = "\n".join(proof(short(watchdog_ms=10_000)))
     for part in ("lease_usable_ms = 499", "sticky_ms = withhold_ms = 502", "watchdog_fence_ms = "):
         assert part in text
     assert "VIOLATED" not in text

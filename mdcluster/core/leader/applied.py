@@ -7,16 +7,18 @@ Rules of this file:
   array proves nothing, for it has nothing to do;
 * who says that it is at it has longer: a disk that dies may keep md waiting for minutes, and that
   of all nodes at the same time (docs/adr/0015);
-* a daemon that has started again has its deadline anew.
+* a daemon that has started again has its deadline anew;
+* a late node is fenced only if writes or a repair wait for it; anything else can wait.
 """
 
 from collections.abc import Iterable
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.tracks import Commit, Track
+from mdcluster.core.leader.tracks import OPEN_MAX, Commit, Track
 from mdcluster.core.membership import Membership
 from mdcluster.core.messages import ApplyAck, Others
-from mdcluster.core.model import ZERO, ArrayState, Life, NodeId
+from mdcluster.core.model import ZERO, ArrayState, ClusterState, Life, NodeId
+from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.waits import Cause, Wait
 
 AT_IT_MAX_MS = 600_000
@@ -89,6 +91,10 @@ class AppliedBy:
         heard_ms = min(track.at_it_ms.get(life, 0), since_ms + AT_IT_MAX_MS)
         return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
 
+    def must_go(self, track: Track, life: Life) -> bool:
+        """Whether it is late, and the safety of data waits for it."""
+        return self.is_late(track, life) and _is_critical(track)
+
     def why_late(self, track: Track) -> str:
         """For whoever asked for a change that nodes are late with; '' while none is."""
         missing = self.missing(track, track.open[0]) if track.open else []
@@ -96,14 +102,16 @@ class AppliedBy:
         if not late:
             return ""
         told = "; ".join(self._waits_for(track, life, "").text for life in late)
-        ends = f"it goes on when that is done, or the node is fenced: see --why on {self._env.name}"
+        fenced = ", or the node is fenced" * _is_critical(track)
+        ends = f"it goes on when that is done{fenced}: see --why on {self._env.name}"
         return f"{told}; {ends}"
 
     def waits(self, track: Track, commit: Commit) -> list[Wait]:
         """For people: one for each life that has not applied this commit."""
         waits = []
         for life in self.missing(track, commit):
-            may_end = commit.applied_ms is not None or life in self._membership.fencing
+            has_deadline = commit.applied_ms is not None and _is_critical(track)
+            may_end = has_deadline or life in self._membership.fencing
             ends = "it has applied it" + ", or is fenced" * may_end
             waits.append(self._waits_for(track, life, ends))
         return waits
@@ -118,6 +126,26 @@ class AppliedBy:
         if heard_ms is not None and heard_ms > lately_ms:
             why = "is still at the change: a disk that does not answer may keep its md waiting"
         return Wait(track.key, Cause.APPLY, f"{name} {why}", (name,), ends)
+
+
+def blocks_writes(before: ArrayState | ClusterState | None, commit: Commit) -> bool:
+    """Whether a node may suspend writes until this commit is released."""
+    after = commit.entry.state
+    if commit.ask is None or not (isinstance(before, ArrayState) and isinstance(after, ArrayState)):
+        return True  # a new array, or a new term: what is suspended is not known
+    return (
+        not {m.device for m in before.writable} <= {m.device for m in after.writable}
+        or not set(after.running) <= set(before.running)
+        or (before.sync is not None and after.sync is None)
+        or (before.readonly, before.size_sectors) != (after.readonly, after.size_sectors)
+    )
+
+
+def _is_critical(track: Track) -> bool:
+    """Whether the open commits hold up writes or a repair, or leave no room to fail a member."""
+    state = track.committed.state if track.committed else None
+    repair = isinstance(state, ArrayState) and not state.still and needs_sync(state) is not None
+    return track.blocks_writes or repair or len(track.open) >= OPEN_MAX
 
 
 def _runners(track: Track) -> tuple[Life, ...]:

@@ -29,7 +29,7 @@ from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.election import Election
 from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
-from mdcluster.core.leader.applied import AppliedBy
+from mdcluster.core.leader.applied import AppliedBy, blocks_writes
 from mdcluster.core.leader.evaluation import Evaluation, state_of
 from mdcluster.core.leader.tracks import OPEN_MAX, QUEUE_MAX, Ask, Commit, Stage, Track
 from mdcluster.core.ledger import Ledger, gone_at, is_quorum
@@ -389,6 +389,7 @@ class Commits:
         if len(track.open) > 1 and all(c.is_mark for c in (*track.open[-2:], commit)):
             track.open.pop()  # of a node that is silent for long: the one before tells how long
         track.open.append(commit)
+        track.blocks_writes |= blocks_writes(before, commit)
         self._env.notify("committed", key=track.key, term=entry.stamp.term, seq=entry.stamp.seq)
         if self._recommits:
             self._recommits.discard(track.key)
@@ -505,7 +506,7 @@ class Commits:
             return
         self.applied.told(track, sender, msg)
         if self._membership.is_condemned(sender) and not any(
-            self.applied.is_late(t, sender) for t in self.tracks.values()
+            self.applied.must_go(t, sender) for t in self.tracks.values()
         ):
             self._membership.pardon(sender)
         self._try_release(track)
@@ -526,6 +527,7 @@ class Commits:
                 self.answer(commit.ask, "done", "")
             self._writer.on_everywhere(commit.entry)
             if not track.open:
+                track.blocks_writes = False
                 for node in sorted(self._membership.up | {self._env.me.node}):
                     self._send_release(track, node)
                 if track.stage is Stage.IDLE:  # else the next entry needs the timer
@@ -603,7 +605,7 @@ class Commits:
         for life in self.applied.missing(track, oldest):
             if life.node in self._membership.up or life == self._env.me:
                 self._send_apply(track, life.node)
-            late = self.applied.is_late(track, life)
+            late = self.applied.must_go(track, life)
             if late and life == self._env.me:
                 self._writer.on_cannot_apply(
                     oldest.entry, track.problems.get(life, "no answer of md")
@@ -616,10 +618,11 @@ class Commits:
         self.applied.restarted(life, self.tracks.values())
         for track in list(self.tracks.values()):
             newest = track.committed
+            state = state_of(track)
+            listed = isinstance(state, ArrayState) and life in state.running
+            track.blocks_writes |= listed
             if newest is None or not track.is_told:
                 continue
-            state = newest.state
-            listed = isinstance(state, ArrayState) and life in state.running
             if listed and not track.open:
                 commit = Commit(newest, frozenset((life,)), None, applied_ms=self._env.now_ms)
                 track.open.append(commit)

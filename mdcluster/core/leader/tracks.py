@@ -84,6 +84,7 @@ class Track:
     )  # what it was at when it last said so
     at_it_ms: dict[Life, int] = field(default_factory=dict)  # when that was
     released: Stamp = ZERO
+    blocks_writes: bool = False  # some node may suspend writes until all of `open` is released
     reproject: bool = False
     again_ms: int = 0  # present backoff of failed superblocks
     writing: bool = False  # superblocks are being written

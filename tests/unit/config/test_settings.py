@@ -30,7 +30,7 @@ name = "san-1"
 lease_ms = 1000
 election_min_ms = 1100
 election_max_ms = 1500
-io_lease_ms = 1400
+io_lease_ms = 1600
 evict_ms = 2000
 probe_deadline_ms = 3000
 watchdog_ms = 10000
@@ -91,7 +91,7 @@ def test_every_section() -> None:
             lease_ms=1000,
             election_min_ms=1100,
             election_max_ms=1500,
-            io_lease_ms=1400,
+            io_lease_ms=1600,
             evict_ms=2000,
             probe_deadline_ms=3000,
             watchdog_ms=10000,
@@ -206,7 +206,7 @@ def test_all_mistakes_at_once() -> None:
 def test_unsafe_timings_are_refused() -> None:
     found = mistakes("[log]\n[timing]\nlease_ms = 200\nsuspect_ms = 100\n")
     assert len(found) == 2
-    assert found[0].startswith("2:2: lease survives two lost rounds: 3 x heartbeat_ms = 360 <= ")
+    assert found[0].startswith("2:2: lease survives two lost rounds: 3 x heartbeat_ms = 750 <= ")
     assert found[1].startswith("2:2: suspicion is not nervous: ")
 
 

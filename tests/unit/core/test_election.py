@@ -19,7 +19,7 @@ from mdcluster.core.model import (
     Voter,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.timing import Timing
+from tests.timings import short
 from tests.unit.mesh.kit import uuid_of
 
 A, B, C = (Life(NodeId(uuid_of(number)), "boot") for number in (1, 2, 3))
@@ -37,7 +37,7 @@ class Candidate:
         self.node = Node(
             A,
             "a",
-            Timing(),
+            short(),
             lines,
             "file",
             7,

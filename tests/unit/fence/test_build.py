@@ -54,7 +54,7 @@ def test_people_are_told_how_a_silent_node_is_fenced() -> None:
     text = "\n".join(described(parse_settings(AGENT)))
     assert "agent: /usr/sbin/fence_x has switched it off and reports it as off" in text
     assert "for alpha, beta" in text
-    assert "watchdog: its watchdog has reset it: 61246 ms of silence" in text
+    assert "watchdog: its watchdog has reset it: 63555 ms of silence" in text
     assert text.index("process:") < text.index("agent:") < text.index("watchdog:")
     assert text.endswith("manual: an administrator says so, mdcadm --fence-ack NODE.")
 

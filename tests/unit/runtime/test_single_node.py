@@ -23,7 +23,6 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.timing import Timing
 from mdcluster.fence.chain import FenceChain
 from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.embedded.driver import EmbeddedDriver
@@ -35,6 +34,7 @@ from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
 from tests.nbd_client import NbdClient
+from tests.timings import short
 from tests.unit.md.port_suite import until
 from tests.unit.members.kit import ARRAY, creation, device, image
 
@@ -43,7 +43,7 @@ ME = Life(NODE, "00000000-0000-0000-0000-00000000000b")
 LINES = (Line("alone", False, 1),)
 PATIENCE_S = 60
 BLOCK = 4096
-TIMING = Timing(
+TIMING = short(
     heartbeat_ms=40,
     lease_ms=400,
     election_min_ms=440,

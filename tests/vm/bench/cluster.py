@@ -32,6 +32,7 @@ QUICK = {
     "io_lease_ms": 2500,
     "grace_ms": 500,
     "evict_ms": 3200,
+    "fence_delay_ms": 0,
     "write_deadline_ms": 5000,
     "device_timeout_ms": 5100,
 }

@@ -14,7 +14,7 @@ from functools import partial
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster, Ears, Run, ask, cluster
 from tests.vm.bench.rounds import Round, numbers, ratios, typical
-from tests.vm.cluster.harness import TIMING
+from tests.vm.cluster.harness import timing
 
 AIM_RATIO = 0.95
 BEGUN = r"\[ *(\d+\.\d+)\] md: resync of RAID array {device}$"
@@ -30,7 +30,7 @@ class Target:
 
     @property
     def spans(self) -> dict[str, int]:
-        grace_ms = max(TIMING["grace_ms"], self.hold_ms)
+        grace_ms = max(timing().grace_ms, self.hold_ms)
         return {"hold_target_ms": self.hold_ms, "grace_ms": grace_ms}
 
 

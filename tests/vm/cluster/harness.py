@@ -33,23 +33,8 @@ FENCE_AGENT = Path(__file__).parents[1] / "fence_lab"
 ANSWER_S = 30.0
 PATIENCE_S = 5.0
 """A daemon that was killed is not back before the test starts it."""
-TIMING = {
-    "heartbeat_ms": 700,
-    "lease_ms": 4500,
-    "election_min_ms": 4600,
-    "election_max_ms": 5600,
-    "suspect_ms": 3000,
-    "io_lease_ms": 5500,
-    "grace_ms": 1500,
-    "evict_ms": 7500,
-    "apply_deadline_ms": 20000,
-    "prepare_deadline_ms": 20000,
-    "probe_deadline_ms": 10000,
-    "hold_deadline_ms": 20000,
-    "device_timeout_ms": 10100,
-    "checkpoint_ms": 500,
-    "hold_target_ms": 500,
-}
+TIMING = {"device_timeout_ms": 10100}
+"""This describes the lab's disks. All other timings are the shipped defaults."""
 SLOW_RESYNC = "[resync]\nspeed_max_kib = 4096\nwindow_min_kib = 1024\nwindow_max_kib = 2048\n"
 """A resync of 20 MiB that lasts long enough to break something in it."""
 
