@@ -11,7 +11,7 @@ import difflib
 import hashlib
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from mdcluster.config.address import Address, AddressError, parse_address
@@ -22,6 +22,7 @@ from mdcluster.config.errors import (
     NoAddressError,
     SelfNotFoundError,
 )
+from mdcluster.config.keytext import KEY_CHARS, decode_key
 from mdcluster.files import read_bounded
 
 CLUSTER_FILE = "/etc/clusterips"
@@ -32,6 +33,8 @@ ADDRESSES_MAX = 8
 NAME_CHARS_MAX = 63
 PRIORITY_DEFAULT = 100
 PRIORITY_MAX = 1000
+KEYS_MAX = 2
+REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
@@ -47,6 +50,8 @@ class NodeLine:
 
     ``priority`` (0..1000, default 100): among voters, the higher is elected rather. ``line`` is
     where it stands in the file; it is no part of what two lines are compared by.
+
+    ``keys``: its public keys; it uses the last, and both are valid during a rotation.
     """
 
     name: str
@@ -54,6 +59,8 @@ class NodeLine:
     spectator: bool = False
     priority: int = PRIORITY_DEFAULT
     line: int = field(default=0, compare=False)
+    keys: tuple[str, ...] = ()
+    revoked: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +74,14 @@ class ClusterFile:
         """The nodes that are no spectators."""
         return tuple(node for node in self.nodes if not node.spectator)
 
+    @property
+    def keyed(self) -> bool:
+        """Whether the mesh is authenticated and encrypted."""
+        return any(node.keys or node.revoked for node in self.nodes)
+
     def digest(self) -> str:
-        """64 hexadecimal digits over the voter lines, whatever their order and comments."""
-        lines = sorted(render_line(node) for node in self.voters)
+        """64 hexadecimal digits over the voter lines, whatever their order, keys and comments."""
+        lines = sorted(render_line(replace(node, keys=(), revoked=False)) for node in self.voters)
         return hashlib.sha256("\n".join(["mdcluster voters 1", *lines]).encode()).hexdigest()
 
 
@@ -106,6 +118,7 @@ def render_line(node: NodeLine) -> str:
         words.append("spectator")
     if node.priority != PRIORITY_DEFAULT:
         words.append(f"priority={node.priority}")
+    words += [f"key={key}" for key in ((REVOKED,) if node.revoked else node.keys)]
     return " ".join(words)
 
 
@@ -181,6 +194,7 @@ class _Parser:
         self._nodes: list[NodeLine] = []
         self._address_lines: dict[Address, int] = {}
         self._name_lines: dict[str, int] = {}
+        self._key_lines: dict[str, int] = {}
 
     def parse(self, data: bytes | str) -> ClusterFile:
         for number, line in enumerate(self._lines(data), start=1):
@@ -230,7 +244,9 @@ class _Parser:
         if rest and "=" not in rest[0][1] and rest[0][1].lower() not in _OPTIONS:
             name_column, name = rest.pop(0)
             self._check_name(number, name_column, name)
-        spectator, priority = self._parse_options(number, rest)
+        key_tokens = [token for token in rest if token[1].startswith("key=")]
+        keys, revoked = self._parse_keys(number, key_tokens)
+        spectator, priority = self._parse_options(number, [t for t in rest if t not in key_tokens])
         if len(self._mistakes) == before:
             first = self._name_lines.setdefault(name.lower(), number)
             if first != number:
@@ -238,7 +254,9 @@ class _Parser:
         if len(self._nodes) == NODES_MAX:
             self._mistake(number, column, f"more than {NODES_MAX} nodes")
         elif len(self._mistakes) == before:
-            self._nodes.append(NodeLine(name, addresses, spectator, priority, number))
+            self._nodes.append(
+                NodeLine(name, addresses, spectator, priority, number, keys, revoked)
+            )
 
     def _parse_addresses(self, number: int, column: int, text: str) -> tuple[Address, ...]:
         addresses: list[Address] = []
@@ -297,15 +315,47 @@ class _Parser:
                 self._mistake(number, column, "the option 'spectator' takes no value")
             elif key == "priority":
                 priority = self._parse_priority(number, column, token, value)
+            elif len(token) == KEY_CHARS:  # not echoed: it may be a secret key
+                self._mistake(number, column, "expected key=KEY, as mdclusterd --keygen prints it")
             else:
                 self._mistake(
                     number,
                     column,
-                    "expected an option, 'spectator' or 'priority=N', found "
+                    "expected an option, 'spectator', 'priority=N' or 'key=KEY', found "
                     f"{token!r}{did_you_mean(key, _OPTIONS)}",
                 )
             seen.add(key)
         return spectator, priority
+
+    def _parse_keys(
+        self, number: int, tokens: list[tuple[int, str]]
+    ) -> tuple[tuple[str, ...], bool]:
+        """The valid keys, and whether the line says key=revoked."""
+        keys: list[str] = []
+        for column, token in tokens:
+            key = token.removeprefix("key=")
+            if key == REVOKED and len(tokens) == 1:
+                return (), True
+            if error := self._key_error(key, len(keys)):
+                self._mistake(number, column, error)
+            else:
+                self._key_lines[key] = number
+                keys.append(key)
+        return tuple(keys), False
+
+    def _key_error(self, key: str, index: int) -> str:
+        if key == REVOKED:
+            return "key=revoked replaces the node's keys; remove the others from this line"
+        try:
+            decode_key(key)
+        except ValueError as error:
+            return f"invalid key: {error}; copy the output of mdclusterd --keygen on that node"
+        if key in self._key_lines:
+            return (
+                f"this key is already on line {self._key_lines[key]}; each node needs its own "
+                "(mdclusterd --keygen; add --rotate for a new one)"
+            )
+        return f"more than {KEYS_MAX} keys; remove the oldest" if index == KEYS_MAX else ""
 
     def _parse_priority(self, number: int, column: int, token: str, value: str) -> int:
         if re.fullmatch(r"[0-9]{1,4}", value, re.ASCII) and int(value) <= PRIORITY_MAX:
@@ -314,6 +364,14 @@ class _Parser:
         return PRIORITY_DEFAULT
 
     def _check_whole(self) -> None:
+        keyless = [node for node in self._nodes if not (node.keys or node.revoked)]
+        for node in keyless if len(keyless) < len(self._nodes) else ():
+            self._mistake(
+                node.line,
+                1,
+                f"{node.name} has no key, but other nodes have; run mdclusterd --keygen on it and "
+                "append the output to this line",
+            )
         if not self._nodes:
             self._mistake(0, 0, "no node: expected at least one line 'ADDRESS[:PORT] [NAME]'")
         elif all(node.spectator for node in self._nodes):

@@ -28,12 +28,13 @@ from mdcluster.files import read_bounded, sync_dir
 NODE_FILE = "node"
 BEGUN_FILE = "node.begun"
 LOCK_FILE = "lock"
+KEYS_DIR = "keys"
 _TEMP_PREFIX = ".node-"
 _LINE = re.compile(
     rb"mdcluster-node 1 ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}) crc32 ([0-9a-f]{8})\n"
 )
 _FILE_BYTES_MAX = 256
-_NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, "lost+found"})
+_NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 
 @dataclass(frozen=True, slots=True)

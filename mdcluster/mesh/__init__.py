@@ -8,6 +8,9 @@
 - :mod:`mdcluster.mesh.pump`      a ZeroMQ socket and its monitor in the asyncio loop
 - :mod:`mdcluster.mesh.options`   socket options, all of them
 - :mod:`mdcluster.mesh.refusals`  what was turned away: counted, said once
+- :mod:`mdcluster.mesh.zap`       which client keys may connect
+- :mod:`mdcluster.mesh.handshake` why a handshake failed
+- :mod:`mdcluster.mesh.rtt`       round-trip times
 - :mod:`mdcluster.mesh.resolve`   host names
 
 A live connection does not prove a live node: liveness is the core's heartbeat. The mesh only

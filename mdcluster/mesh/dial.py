@@ -3,6 +3,8 @@
 HELLO goes out when ZeroMQ's handshake is done; the listener answers with its own, or with
 REFUSE; READY then opens the link. Whatever ends the connection ends the socket: the next attempt
 begins from nothing, after a pause that doubles up to a limit and is spread at random.
+
+After a key change a session stays in use until a second connection, with the new keys, is up.
 """
 
 import asyncio
@@ -13,24 +15,23 @@ from typing import Protocol
 
 import zmq
 
+from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.hello import Greeting
 from mdcluster.mesh.options import Limits, dialling_socket, endpoint, is_ipv6
 from mdcluster.mesh.pump import Pump
 from mdcluster.mesh.refusals import Reason, Refusal
 from mdcluster.mesh.resolve import resolve
-from mdcluster.mesh.roster import Link, Roster, Session
+from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
 from mdcluster.mesh.tcp import NO_END, End, ends_of
 
 EAGER_S = 60.0
 """No long backoff for this long after a session is lost: the peer's fence delay is running."""
+ABORTS_MIN = 3
+"""Aborted handshakes in a row before keys are blamed: a peer that stops aborts one, too."""
 
 _EVENTS = (
-    zmq.EVENT_HANDSHAKE_SUCCEEDED
-    | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-    | zmq.EVENT_CLOSED
-    | zmq.EVENT_DISCONNECTED
+    zmq.EVENT_HANDSHAKE_SUCCEEDED | handshake.FAILED | zmq.EVENT_CLOSED | zmq.EVENT_DISCONNECTED
 )
 
 
@@ -74,8 +75,11 @@ class Dial:
 
     dialled = True
 
-    def __init__(self, mesh: Host, link: Link, host: str, source: str) -> None:
+    def __init__(self, mesh: Host, link: Link, host: str, source: str, peer_key: str = "") -> None:
         self.link = link
+        key = mesh.roster.key
+        self.keys = SessionKeys(key.public, peer_key) if key else SessionKeys()
+        self.host = host
         self.ends: tuple[End, End] = (NO_END, NO_END)
         self._loop = asyncio.get_running_loop()
         self.ended: asyncio.Future[bool] = self._loop.create_future()
@@ -83,8 +87,9 @@ class Dial:
         self._greeting: Greeting | None = None
         self._up_since_s: float | None = None
         self._finishing = False
+        self._began_s = self._loop.time()
         limits = mesh.limits
-        sock = dialling_socket(mesh.context, host, limits)
+        sock = dialling_socket(mesh.context, host, limits, key, peer_key)
         self._pump = Pump(sock, _EVENTS, self)
         self._deadline = self._loop.call_later(
             (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000, self._late
@@ -118,6 +123,7 @@ class Dial:
         """End the connection; the loop below goes on."""
         self._deadline.cancel()
         self._pump.close(linger_ms)
+        self.link.changed.set()
         if not self.ended.done():
             up_s = 0.0 if self._up_since_s is None else self._loop.time() - self._up_since_s
             self.ended.set_result(up_s * 1000 > self._mesh.limits.redial_max_ms)
@@ -125,10 +131,28 @@ class Dial:
     def on_event(self, event: int, value: int) -> None:
         """ZeroMQ's handshake is done, or the connection has ended."""
         if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+            self.link.aborted_handshakes = 0
             self._pump.sock.getsockopt(zmq.EVENTS)  # makes the new connection known to send
             self.send(frames.hello_frame(self._mesh.roster.me))
+        elif event & handshake.FAILED and (refusal := self._explain(event, value)):
+            self._note(refusal)
+            self._end(refusal.text)
         else:
             self._finishing = True
+
+    def _explain(self, event: int, value: int) -> Refusal | None:
+        if self.link.session is not None:  # expected in a key change, until the peer has reloaded
+            return None
+        keyed = bool(self.keys.own)
+        if refusal := handshake.explain(event, value, keyed=keyed):
+            self.link.aborted_handshakes = 0
+            return refusal
+        if self._loop.time() - self._began_s > self._mesh.limits.handshake_ms / 2000:
+            return None  # a timeout: the peer is frozen or unreachable
+        self.link.aborted_handshakes += 1
+        return (
+            handshake.aborted(keyed=keyed) if self.link.aborted_handshakes >= ABORTS_MIN else None
+        )
 
     def on_idle(self) -> None:
         """All that came before the end has been read."""
@@ -154,7 +178,8 @@ class Dial:
         if isinstance(greeting, Refusal):
             self._refuse(greeting)
             return
-        admitted = roster.admit(greeting, self.link.index, dialled=self.link)
+        refusal = roster.authenticate(greeting, self.keys)
+        admitted = refusal or roster.admit(greeting, self.link.index, dialled=self.link)
         if isinstance(admitted, Refusal):
             self._refuse(admitted)
             return
@@ -203,24 +228,68 @@ async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
 
 
 async def _dial_once(mesh: Host, link: Link, source: str, attempt: int) -> bool:
-    """One attempt; each takes the next address a name stands for."""
+    """One attempt, and its session through any key changes; whether it was of use."""
+    dial = await _connect(mesh, link, source, attempt)
+    if dial is None:
+        return False
+    try:
+        while not dial.ended.done():
+            if link.session is dial and mesh.roster.outdated(dial):
+                dial = await _replace(mesh, dial, source)
+            else:
+                await _next_change(link)
+        return dial.ended.result()
+    finally:
+        dial.close(mesh.limits.flush_ms)
+
+
+async def _replace(mesh: Host, old: Dial, source: str) -> Dial:
+    """Try once to connect with the newest keys; returns the connection to go on with."""
+    link = old.link
+    new = _dial(mesh, link, old.host, source, 0)
+    try:
+        # If it succeeds, the listener closes the old connection.
+        while new is not None and not (new.ended.done() or old.ended.done()):
+            await _next_change(link)
+    except asyncio.CancelledError:
+        if new is not None:
+            new.close()
+        raise
+    if new is not None and not new.ended.done():
+        return new
+    await asyncio.wait([old.ended], timeout=mesh.limits.rekey_ms / 1000)
+    return old
+
+
+async def _next_change(link: Link) -> None:
+    link.changed.clear()
+    await link.changed.wait()
+
+
+async def _connect(mesh: Host, link: Link, source: str, attempt: int) -> Dial | None:
+    """Attempts go through the addresses that a name stands for, then through the peer's keys."""
     name = link.address[0]
     try:
         hosts = await resolve(name)
     except OSError as bad:
         mesh.refused(Refusal(Reason.RESOLVE, str(bad)), link.peer.line.name, link)
-        return False
+        return None
     link.peer.hosts[name] = hosts
+    return _dial(mesh, link, hosts[attempt % len(hosts)], source, attempt // len(hosts))
+
+
+def _dial(mesh: Host, link: Link, host: str, source: str, key_age: int) -> Dial | None:
+    """key_age: 0 for the peer's newest key."""
+    keys = link.peer.line.keys
+    if mesh.roster.key is not None and not keys:
+        link.note_refused(Refusal(Reason.UNKNOWN_KEY, "its key is revoked in clusterips"))
+        return None
     try:
-        dial = Dial(mesh, link, hosts[attempt % len(hosts)], source)
+        return Dial(mesh, link, host, source, keys[-1 - key_age % len(keys)] if keys else "")
     except zmq.ZMQError as bad:
         refusal = Refusal(Reason.SYSTEM, f"cannot connect: {bad.strerror}")
         mesh.refused(refusal, link.peer.line.name, link)
-        return False
-    try:
-        return await dial.ended
-    finally:
-        dial.close(mesh.limits.flush_ms)
+        return None
 
 
 async def _pause(limits: Limits, link: Link, misses: int) -> None:

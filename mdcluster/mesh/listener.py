@@ -7,6 +7,10 @@ only a way to answer: who a node is, its HELLO says.
 The monitor reports a connection before any message of it can be read. So after such a message
 all events are drained, and the descriptor's newest connection is the right one, even where the
 number was used before.
+
+A ROUTER cannot change its key, nor stop accepting without closing its connections. So for a new key
+a second listener shares the port, and the retired one closes with its last session. Meanwhile the
+kernel gives a new connection to either; a dialler that reaches the wrong one tries again.
 """
 
 import asyncio
@@ -15,17 +19,18 @@ from collections.abc import Sequence
 
 import zmq
 
+from mdcluster.config.keystore import KeyPair
+from mdcluster.mesh import handshake
 from mdcluster.mesh import hello as frames
 from mdcluster.mesh.dial import Host
 from mdcluster.mesh.hello import Greeting
 from mdcluster.mesh.options import endpoint, listening_socket
 from mdcluster.mesh.pump import Pump
 from mdcluster.mesh.refusals import Reason, Refusal
-from mdcluster.mesh.roster import Link
-from mdcluster.mesh.tcp import End, ends_of, hang_up, is_here, listen_early
+from mdcluster.mesh.roster import Link, SessionKeys
+from mdcluster.mesh.tcp import End, ends_of, hang_up, listen_early
 
-_FAILED = zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
-_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | _FAILED
+_EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILED
 
 
 class Stage(enum.Enum):
@@ -47,6 +52,7 @@ class Accepted:
         self.fd = fd
         self.ends: tuple[End, End] = ends_of(fd)
         self.stage = Stage.NEW
+        self.keys = SessionKeys()
         self.routing_id: bytes | None = None
         self.known: tuple[Link, Greeting] | None = None
         self.deadline: asyncio.TimerHandle | None = None
@@ -88,24 +94,36 @@ class Listener:
     """Address number ``index``, which this host may yet have to get; raises :class:`zmq.ZMQError`
     if it cannot be bound."""
 
-    def __init__(self, mesh: Host, index: int, host: str, port: int) -> None:
+    def __init__(
+        self,
+        mesh: Host,
+        index: int,
+        host: str,
+        port: int,
+        key: KeyPair | None = None,
+        *,
+        share: bool = False,
+    ) -> None:
+        self.key = key.public if key else ""
+        self._retired = False
+        self._denied = 0
         self._mesh = mesh
         self._index = index
         self._loop = asyncio.get_running_loop()
         self._by_fd: dict[int, Accepted] = {}
         self._by_id: dict[bytes, Accepted] = {}
         self._ended: list[Accepted] = []
-        self._handshake_failed = False
+        self._failure: tuple[int, int] | None = None
         # Watched before it is bound: a connection that nobody saw come would never be answered.
-        self._pump = Pump(listening_socket(mesh.context, host, mesh.limits), _EVENTS, self)
+        self._pump = Pump(listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self)
         sock = self._pump.sock
         try:
-            if not is_here(host):
-                sock.setsockopt(zmq.USE_FD, listen_early(host, port, mesh.limits.connections_max))
+            fd = listen_early(host, port, mesh.limits.connections_max, share=share)
+            sock.setsockopt(zmq.USE_FD, fd)
             sock.bind(f"tcp://{endpoint(host, port)}")
-        except (zmq.ZMQError, OSError):
+        except (zmq.ZMQError, OSError) as bad:
             self._pump.close()
-            raise
+            raise zmq.ZMQError(bad.errno, bad.strerror) from None
         bound = str(sock.getsockopt_string(zmq.LAST_ENDPOINT))
         self.address = (host, int(bound.rsplit(":", 1)[1]))
 
@@ -115,6 +133,16 @@ class Listener:
             if conn.deadline is not None:
                 conn.deadline.cancel()
         self._pump.close(linger_ms)
+
+    def closed(self) -> bool:
+        return self._pump.closed()
+
+    def retire(self) -> None:
+        """Close as soon as no session is left."""
+        self._retired = True
+        stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended)}
+        if not stages & {Stage.MET, Stage.UP}:
+            self.close()
 
     def send(self, conn: Accepted, frame: bytes) -> bool:
         """Queue a frame for one connection; False if it is full or gone."""
@@ -139,12 +167,14 @@ class Listener:
             self._accept(value)
         elif event == zmq.EVENT_DISCONNECTED:
             conn = self._by_fd.pop(value, None)
-            failed, self._handshake_failed = self._handshake_failed, False
+            failure, self._failure = self._failure, None
             if conn is not None:
-                self._note_silent_end(conn, failed)
+                self._note_silent_end(conn, failure)
                 self._ended.append(conn)
-        elif event & _FAILED:
-            self._handshake_failed = True  # the end of that connection is the next event
+        elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
+            self._denied += 1  # that connection ends later, when the dialler has read the error
+        elif event & handshake.FAILED:
+            self._failure = (event, value)  # the end of that connection is the next event
 
     def _accept(self, fd: int) -> None:
         conn = Accepted(self, fd)
@@ -154,14 +184,17 @@ class Listener:
         if full:
             self._refuse(conn, Refusal(Reason.TOO_MANY, "more connections than can be needed"))
 
-    def _note_silent_end(self, conn: Accepted, handshake_failed: bool) -> None:
+    def _note_silent_end(self, conn: Accepted, failure: tuple[int, int] | None) -> None:
         """Count what ended without a word we understood, unless it was refused before."""
-        if conn.stage is not Stage.NEW or conn.routing_id is not None:
+        if conn.stage is not Stage.NEW or conn.routing_id is not None or self._retired:
             return
-        if handshake_failed:
-            refusal = Refusal(
+        if failure:
+            refusal = handshake.explain(*failure, keyed=bool(self.key)) or Refusal(
                 Reason.NOT_ZEROMQ, "no ZeroMQ handshake; this port speaks nothing else"
             )
+        elif self._denied:
+            self._denied -= 1  # counted by the ZAP handler
+            return
         else:
             refusal = Refusal(Reason.NO_HELLO, "ended without a HELLO (garbage, or oversized)")
         self._mesh.refused(refusal, conn.source)
@@ -177,6 +210,8 @@ class Listener:
             was_up, conn.stage = conn.stage is Stage.UP, Stage.OVER
             if was_up:
                 self._mesh.down(conn, "the connection has closed")
+        if self._retired:
+            self.retire()
 
     def _set_deadline(self, conn: Accepted) -> None:
         limits = self._mesh.limits
@@ -201,6 +236,8 @@ class Listener:
         conn = self._by_id.get(parts[0].bytes) or self._first_message(parts)
         if conn is None or conn.stage is Stage.OVER:
             return
+        if self._client_key(parts) != conn.keys.peer:
+            return  # a client chooses its routing id, and may take that of a closed connection
         if len(parts) != 2:
             self._refuse(conn, Refusal(Reason.GARBAGE, f"a message of {len(parts) - 1} parts"))
             return
@@ -224,9 +261,14 @@ class Listener:
         conn = self._by_fd.get(fd)
         if conn is None or conn.routing_id is not None:
             return None
+        conn.keys = SessionKeys(self.key, self._client_key(parts))
         conn.routing_id = parts[0].bytes
         self._by_id[conn.routing_id] = conn
         return conn
+
+    def _client_key(self, parts: Sequence[zmq.Frame]) -> str:
+        """As the ZAP handler reported it; in plain text a client could set the property itself."""
+        return str(parts[-1].get("User-Id")) if self.key else ""
 
     def _meet(self, conn: Accepted, frame: bytes) -> None:
         """The dialler's HELLO."""
@@ -234,6 +276,9 @@ class Listener:
         greeting = frames.read_hello(frame, roster.me.hello.versions)
         if isinstance(greeting, Refusal):
             self._refuse(conn, greeting)
+            return
+        if refusal := roster.authenticate(greeting, conn.keys):
+            self._refuse(conn, refusal)
             return
         link = roster.admit(greeting, self._index, host=conn.host)
         if isinstance(link, Refusal):
@@ -250,7 +295,8 @@ class Listener:
             conn.stage = Stage.MET
 
     def _open(self, conn: Accepted) -> None:
-        refusal = self._mesh.roster.readmit(conn.greeting, conn.link)
+        roster, greeting = self._mesh.roster, conn.greeting
+        refusal = roster.readmit(greeting, conn.link) or roster.authenticate(greeting, conn.keys)
         if refusal is not None:
             self._refuse(conn, refusal, conn.greeting)
             return

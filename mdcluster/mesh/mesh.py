@@ -21,7 +21,9 @@ from collections.abc import Callable, Coroutine, Sequence
 
 import zmq
 
+from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh import hello as frames
+from mdcluster.mesh import rtt
 from mdcluster.mesh.dial import keep_dialling
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Greeting, Hello
@@ -29,12 +31,24 @@ from mdcluster.mesh.listener import Listener
 from mdcluster.mesh.options import Limits
 from mdcluster.mesh.refusals import Reason, Refusal, Refusals
 from mdcluster.mesh.resolve import own_address, resolve
-from mdcluster.mesh.roster import Address, Line, Link, LinkStatus, Peer, Roster, Session
+from mdcluster.mesh.roster import (
+    Address,
+    Line,
+    Link,
+    LinkStatus,
+    Peer,
+    Roster,
+    Session,
+    unknown_key,
+)
 from mdcluster.mesh.tcp import absent_of, shown
+from mdcluster.mesh.zap import ZapHandler
 
 OnMessage = Callable[[str, bytes], None]
 OnUp = Callable[[Hello], None]
 OnDown = Callable[[str, str], None]
+
+_BEFORE_HELLO = {Reason.PLAIN_TEXT, Reason.UNKNOWN_KEY, Reason.WRONG_KEY, Reason.NOT_ZEROMQ}
 
 
 class Mesh:
@@ -42,7 +56,7 @@ class Mesh:
 
     ``line`` is our own line of clusterips (port 0 takes any free one), ``peers`` the others'.
     ``on_message(node, payload)``, ``on_up(hello)`` and ``on_down(node, reason)`` name nodes by
-    UUID.
+    UUID. ``key`` is the pair for the last of ``line.keys``; without it the mesh is in plain text.
     """
 
     def __init__(
@@ -57,10 +71,11 @@ class Mesh:
         owner: Callable[[str], str] = lambda _node: "",
         limits: Limits | None = None,
         log: logging.Logger | None = None,
+        key: KeyPair | None = None,
     ) -> None:
         """owner: the name of clusterips that a UUID is bound to by commit, '' if it is to none."""
         self.limits = limits or Limits()
-        self.roster = Roster(Greeting(me, secrets.randbits(64)), owner)
+        self.roster = Roster(Greeting(me, secrets.randbits(64)), owner, key=key, own_keys=line.keys)
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._line = line
         self._wanted = tuple(peers)
@@ -68,6 +83,8 @@ class Mesh:
         self._log = log or logging.getLogger("mdcluster.mesh")
         self._refusals = Refusals(self._log)
         self._listeners: list[Listener] = []
+        self._retired: list[Listener] = []
+        self._zap: ZapHandler | None = None
         self._tasks: dict[str, list[asyncio.Task[None]]] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._up: dict[str, Peer] = {}
@@ -78,6 +95,8 @@ class Mesh:
     async def start(self) -> None:
         """Bind every address and begin to dial; :class:`MeshError` if one cannot be bound."""
         try:
+            # Before any bind: without a handler libzmq accepts every client key.
+            self._zap = ZapHandler(self.context, self._allow_key)
             for index, (host, port) in enumerate(self._line.addresses):
                 self._listeners.append(await self._bind(index, host, port))
             for text in absent_of(self._line.name, [host for host, _ in self.addresses]):
@@ -87,12 +106,13 @@ class Mesh:
             raise
         self._started = True
         self.reload(self._wanted)
+        self._spawn(self._keep_pinging(), "pings")
 
     async def _bind(self, index: int, host: str, port: int) -> Listener:
         try:
             peers = [address[0] for line in self._wanted for address in line.addresses]
             numeric = await own_address(host, peers)
-            return Listener(self, index, numeric, port)
+            return Listener(self, index, numeric, port, self.roster.key)
         except zmq.ZMQError as bad:
             in_use = bad.errno == errno.EADDRINUSE
             hint = "; is another mdclusterd running here?" if in_use else ""
@@ -110,8 +130,10 @@ class Mesh:
             return
         self._stopped = True
         self._up.clear()
-        for listener in self._listeners:
+        for listener in (*self._listeners, *self._retired):
             listener.close(self.limits.flush_ms)
+        if self._zap is not None:
+            self._zap.close()
         # Cancelled, they close the sockets they own, which term() waits for.
         running = tuple(self._running)
         for task in running:
@@ -120,7 +142,8 @@ class Mesh:
         await asyncio.to_thread(self.context.term)
 
     def reload(self, peers: Sequence[Line]) -> None:
-        """Make ``peers`` the set of peers; those whose line did not change are not disturbed.
+        """Make ``peers`` the set of peers; those whose addresses did not change are not disturbed,
+        unless the keys of their sessions are no longer listed.
 
         Before :meth:`start` this only replaces what it will begin with.
         """
@@ -131,11 +154,62 @@ class Mesh:
         if not self._started or self._stopped:
             return
         for name, peer in tuple(self.roster.peers.items()):
-            if wanted.get(name) != peer.line:
+            if name in wanted and wanted[name].addresses == peer.line.addresses:
+                self._update(peer, wanted[name])
+            else:
                 self._remove(name)
         for name, line in wanted.items():
             if name not in self.roster.peers:
                 self._add(line)
+
+    def set_key(self, key: KeyPair, own_keys: tuple[str, ...]) -> None:
+        """Use ``key`` for new connections; follow with :meth:`reload`, for the sessions.
+
+        There is no way back to plain text. After a :class:`MeshError` nothing has changed.
+        """
+        if key != self.roster.key and not self._stopped:
+            listeners: list[Listener] = []
+            try:
+                for index, (host, port) in enumerate(self.addresses):
+                    listeners.append(Listener(self, index, host, port, key, share=True))
+            except zmq.ZMQError as bad:
+                for listener in listeners:
+                    listener.close()
+                raise MeshError(f"cannot listen with the new key: {bad.strerror}") from None
+            for listener in self._listeners:
+                listener.retire()
+            self._retired = [x for x in (*self._retired, *self._listeners) if not x.closed()]
+            self._listeners = listeners
+        self.roster.key, self.roster.own_keys = key, own_keys
+
+    def _update(self, peer: Peer, line: Line) -> None:
+        rekeyed, peer.line = line != peer.line, line
+        for link in peer.links:
+            if link.session is not None and not link.session.keys.listed(
+                self.roster.own_keys, line
+            ):
+                self._detach(link.session, "its key was revoked")
+            link.changed.set()
+            if rekeyed:
+                link.kick.set()
+        if line.revoked:
+            peer.may_dial.set()  # the dialling task reports it
+
+    def _allow_key(self, key: str, host: str) -> bool:
+        known = self.roster.key_owner(key) is not None
+        if not known:
+            self.refused(unknown_key(key), host)
+        return known
+
+    async def _keep_pinging(self) -> None:
+        while True:
+            await asyncio.sleep(self.limits.ping_ms / 1000)
+            for session in self.roster.sessions():
+                self._ping(session)
+
+    def _ping(self, session: Session) -> None:
+        if session.greeting.hello.versions[1] >= rtt.SINCE_VERSION:
+            session.send(rtt.ping_frame())
 
     def _add(self, line: Line) -> None:
         peer = Peer(line, min(len(line.addresses), len(self._listeners)))
@@ -211,6 +285,11 @@ class Mesh:
         """How often something was refused, by reason (see ``Reason``)."""
         return dict(self._refusals.counts)
 
+    @property
+    def latest_refusals(self) -> dict[str, str]:
+        """Source and text of the last refusal for each reason."""
+        return dict(self._refusals.latest)
+
     # What the connections report.
 
     def supersede(self, greeting: Greeting) -> None:
@@ -224,17 +303,34 @@ class Mesh:
         """A connection is ready; it takes the place of what was there before."""
         self.supersede(session.greeting)
         link = session.link
+        self._hand_over(session)
         if link.session is not None:
             self._detach(link.session, "the node has connected again")
-        link.session = session
+        link.session, link.rtt_us = session, None
+        link.changed.set()
         link.note_answered(forget=True)
         peer = link.peer
         self._refusals.forget(peer.line.name)
-        self._log.info("%s: link %d up, %s", peer.line.name, link.index, shown(session.ends[1]))
+        how = shown(session.ends[1]) + (f", key={session.keys.peer}" if session.keys.peer else "")
+        self._log.info("%s: link %d up, %s", peer.line.name, link.index, how)
         hello = session.greeting.hello
         if hello.node not in self._up:
             self._up[hello.node] = peer
             self._on_up(hello)
+        self._ping(session)
+
+    def _hand_over(self, new: Session) -> None:
+        """Drop the sessions that a change of keys replaces, without the peer going down: that of
+        the same link, and all in plain text."""
+        for link in new.link.peer.links:
+            old = link.session
+            if old is None or old.keys == new.keys or (link is not new.link and old.keys.own):
+                continue
+            link.session = None
+            if old.dialled:  # the listener must read READY first, or it would report us down
+                asyncio.get_running_loop().call_later(self.limits.hello_ms / 1000, old.close)
+            else:
+                old.close()
 
     def down(self, session: Session, reason: str) -> None:
         """A session's connection has ended by itself."""
@@ -246,6 +342,8 @@ class Mesh:
         peer, node = link.peer, session.greeting.hello.node
         self._log.info("%s: link %d down: %s", peer.line.name, link.index, reason)
         if peer.live is None and self._up.pop(node, None) is not None and not self._stopped:
+            if session.keys.own:  # a peer that revoked our key stops dialling: find that out
+                peer.may_dial.set()
             self._on_down(node, reason)
 
     def _detach(self, session: Session, reason: str) -> None:
@@ -255,11 +353,15 @@ class Mesh:
 
     def received(self, session: Session, frame: bytes) -> None:
         """A frame of a peer that is up."""
-        if self._stopped:
-            return
         link = session.link
-        payload = frame[1:]
-        if frame[:1] != frames.DATA:
+        if self._stopped or link.session is not session:
+            return
+        kind, payload = frame[:1], frame[1:]
+        if kind == rtt.PING:
+            session.send(rtt.pong_frame(frame))
+        elif kind == rtt.PONG:
+            link.rtt_us = rtt.elapsed_us(frame)
+        elif kind != frames.DATA:
             self.refused(Refusal(Reason.GARBAGE, "a frame of no known kind"), link.peer.line.name)
         elif len(payload) > self.limits.payload_max_bytes:
             self.refused(self._oversize("received", payload), link.peer.line.name)
@@ -276,6 +378,11 @@ class Mesh:
             link.note_refused(refusal)
         if refusal.reason is Reason.ADDRESS and link is not None:
             self._look_up_again(link.peer)
+        if link is None and refusal.reason in _BEFORE_HELLO:
+            # A failed handshake names no node. Dialling the missing peers shows which one it was.
+            for peer in self.roster.peers.values():
+                if peer.live is None:
+                    peer.may_dial.set()
 
     def _look_up_again(self, peer: Peer) -> None:
         """A peer came from where its names do not point; they may have moved."""

@@ -1,13 +1,15 @@
 """Every ZeroMQ socket of the mesh is made here, with all options set before bind and connect.
 
-Whatever concerns a socket as a whole (limits now, keys when links are encrypted) has its one
-place in this module.
+Whatever concerns a socket as a whole (limits, keys) has its one place in this module.
 """
 
 import ipaddress
 from dataclasses import dataclass
 
 import zmq
+
+from mdcluster.config.keystore import KeyPair
+from mdcluster.config.keytext import decode_key
 
 HEAD_BYTES = 1  # the kind of frame, before the payload
 _PATH_PINGS = 3  # pings of ZeroMQ within path_ms
@@ -20,7 +22,8 @@ class Limits:
     ``path_ms``: a connection that carries nothing back for so long is given up. This finds a cut
     cable, not a dead node. ``answer_ms``: a link that brings nothing back for so long gives way to
     the next one; long before that, and before a silent node is taken for dead. ``queue_max``:
-    frames waiting per connection and direction.
+    frames waiting per connection and direction. ``rekey_ms``: between attempts to move a session
+    to new keys. ``ping_ms``: between measurements of the round-trip time.
     """
 
     payload_max_bytes: int = 2 * 1024 * 1024
@@ -34,6 +37,8 @@ class Limits:
     redial_min_ms: int = 50
     redial_max_ms: int = 2000
     flush_ms: int = 200
+    rekey_ms: int = 250
+    ping_ms: int = 2000
 
 
 def is_ipv6(host: str) -> bool:
@@ -61,18 +66,26 @@ def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
 
 
 def listening_socket(
-    context: zmq.Context[zmq.Socket[bytes]], host: str, limits: Limits
+    context: zmq.Context[zmq.Socket[bytes]], host: str, limits: Limits, key: KeyPair | None = None
 ) -> zmq.Socket[bytes]:
-    """A ROUTER for a numeric address, not yet bound."""
+    """A ROUTER for a numeric address, not yet bound; a CURVE server if it has a key."""
     sock = context.socket(zmq.ROUTER)
     _common(sock, limits, host)
     sock.setsockopt(zmq.ROUTER_MANDATORY, 1)
     sock.setsockopt(zmq.BACKLOG, limits.connections_max)
+    if key is not None:
+        sock.setsockopt(zmq.CURVE_SERVER, 1)
+        sock.setsockopt(zmq.CURVE_SECRETKEY, key.secret)
+        sock.setsockopt(zmq.ZAP_DOMAIN, b"mdcluster")
     return sock
 
 
 def dialling_socket(
-    context: zmq.Context[zmq.Socket[bytes]], host: str, limits: Limits
+    context: zmq.Context[zmq.Socket[bytes]],
+    host: str,
+    limits: Limits,
+    key: KeyPair | None = None,
+    server_key: str = "",
 ) -> zmq.Socket[bytes]:
     """A DEALER for exactly one connection to ``host``, not yet connected.
 
@@ -84,4 +97,8 @@ def dialling_socket(
     sock.setsockopt(zmq.IMMEDIATE, 1)
     sock.setsockopt(zmq.CONNECT_TIMEOUT, limits.connect_ms)
     sock.setsockopt(zmq.RECONNECT_IVL, -1)
+    if key is not None:
+        sock.setsockopt(zmq.CURVE_SERVERKEY, decode_key(server_key))
+        sock.setsockopt(zmq.CURVE_PUBLICKEY, decode_key(key.public))
+        sock.setsockopt(zmq.CURVE_SECRETKEY, key.secret)
     return sock

@@ -60,9 +60,15 @@ class Pump:
 
     def drain_events(self) -> None:
         """Report all events up to now; after this, every accepted connection is known."""
-        while not self.closed() and self._ready(self._monitor):
-            event = parse_monitor_message(self._monitor.recv_multipart(zmq.NOBLOCK))
-            self._owner.on_event(event["event"], event["value"])
+        while self._report_event():
+            pass
+
+    def _report_event(self) -> bool:
+        if self.closed() or not self._ready(self._monitor):
+            return False
+        event = parse_monitor_message(self._monitor.recv_multipart(zmq.NOBLOCK))
+        self._owner.on_event(event["event"], event["value"])
+        return True
 
     def close(self, linger_ms: int = 0) -> None:
         """Close both sockets; what was sent may still leave within ``linger_ms``."""
@@ -97,12 +103,13 @@ class Pump:
     def _drain(self) -> bool:
         if self.closed():
             return True
-        self.drain_events()
+        # Bounded too: anybody who can connect causes events.
+        more_events = all(self._report_event() for _ in range(TURN_MAX))
         for _ in range(TURN_MAX):
             if self.closed():
                 return True
             if not self._ready(self.sock):
                 self._owner.on_idle()
-                return True
+                return not more_events
             self._owner.on_parts(self.sock.recv_multipart(zmq.NOBLOCK, copy=False))
         return False

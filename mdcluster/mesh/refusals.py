@@ -6,10 +6,12 @@ the log; how often is in the counters and, per link, in ``mdcadm --cluster``.
 
 import enum
 import logging
-from collections import Counter, OrderedDict
+import time
+from collections import Counter, OrderedDict, deque
 from dataclasses import dataclass
 
 REMEMBERED_MAX = 256
+LINES_PER_MINUTE_MAX = 60
 
 
 class Reason(enum.StrEnum):
@@ -32,6 +34,10 @@ class Reason(enum.StrEnum):
     PAYLOAD = "payload"  # refused by those above the mesh
     RESOLVE = "resolve"  # a host name without an address
     SYSTEM = "system"  # this host could not, e.g. out of file descriptors
+    PLAIN_TEXT = "plain-text"  # only one side uses keys
+    UNKNOWN_KEY = "unknown-key"  # a key that is not in clusterips, or is revoked
+    WRONG_KEY = "wrong-key"  # a key that is not the one of that name or UUID
+    HANDSHAKE = "handshake"  # the listener hangs up without a reason
     BY_PEER = "by-peer"  # the peer refused us
 
 
@@ -50,6 +56,10 @@ _ENDS = {
     ),
     Reason.NAME: _SAME_FILE,
     Reason.ADDRESS: _SAME_FILE,
+    Reason.PLAIN_TEXT: _SAME_FILE,
+    Reason.UNKNOWN_KEY: _SAME_FILE,
+    Reason.WRONG_KEY: _SAME_FILE,
+    Reason.HANDSHAKE: _SAME_FILE,
     Reason.OWN_UUID: _ONE_IDENTITY,
     Reason.DUPLICATE: _ONE_IDENTITY,
     Reason.RESOLVE: "/etc/hosts or the name server knows it, or clusterips has its address",
@@ -81,16 +91,23 @@ class Refusals:
 
     def __init__(self, log: logging.Logger) -> None:
         self.counts: Counter[str] = Counter()
+        self.latest: dict[str, str] = {}
+        self._logged_s: deque[float] = deque(maxlen=LINES_PER_MINUTE_MAX)
         self._log = log
         self._said: OrderedDict[tuple[Reason, Reason | None, str], None] = OrderedDict()
 
     def note(self, refusal: Refusal, source: str) -> None:
         """Count ``refusal``; log it unless ``source`` was refused for this reason before."""
         self.counts[refusal.reason.value] += 1
+        self.latest[refusal.reason.value] = f"{source}: {refusal.text}"
         key = (refusal.reason, refusal.theirs, source)
         if key in self._said:
             self._said.move_to_end(key)
             return
+        now_s = time.monotonic()
+        if len(self._logged_s) == LINES_PER_MINUTE_MAX and now_s - self._logged_s[0] < 60:
+            return
+        self._logged_s.append(now_s)
         self._said[key] = None
         if len(self._said) > REMEMBERED_MAX:
             self._said.popitem(last=False)

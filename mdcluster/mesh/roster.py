@@ -10,6 +10,8 @@ Pure bookkeeping; no socket is touched here.
 3. A node is let in only under a name of clusterips, from an address of that name.
 4. A UUID that a commit has bound to one name is let in under no other one, as long as both are in
    clusterips: it is a copy of that node's state, and would vote in its place.
+5. With keys, a node is let in only under the name that clusterips lists its key for, and not with a
+   UUID that another peer has shown.
 """
 
 import asyncio
@@ -17,8 +19,9 @@ import enum
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
+from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh.hello import Greeting, compare
 from mdcluster.mesh.refusals import Reason, Refusal
 from mdcluster.mesh.resolve import numeric
@@ -36,6 +39,21 @@ class Line:
 
     name: str
     addresses: tuple[Address, ...]
+    keys: tuple[str, ...] = ()
+    revoked: bool = False
+
+
+class SessionKeys(NamedTuple):
+    """The public keys that a connection was made with; both are '' in plain text."""
+
+    own: str = ""
+    peer: str = ""
+
+    def listed(self, own_keys: tuple[str, ...], peer: Line) -> bool:
+        """Whether an established session may stay. One in plain text may, until it is replaced."""
+        return not peer.revoked and (
+            not self.own or (self.own in own_keys and self.peer in peer.keys)
+        )
 
 
 class Session(Protocol):
@@ -56,6 +74,10 @@ class Session(Protocol):
     @property
     def dialled(self) -> bool:
         """Whether we made the connection."""
+
+    @property
+    def keys(self) -> SessionKeys:
+        """The keys that authenticated it."""
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False if the queue is full or the connection gone. Never blocks."""
@@ -96,6 +118,8 @@ class LinkStatus:
     bytes_in: int
     bytes_out: int
     refusal: Refusal | None
+    rtt_us: int | None = None
+    key: str = ""  # the peer's, if the link is up and encrypted
 
 
 class Link:
@@ -106,6 +130,9 @@ class Link:
         self.index = index
         self.session: Session | None = None
         self.kick = asyncio.Event()
+        self.changed = asyncio.Event()  # its connections or keys; wakes the dialling task
+        self.rtt_us: int | None = None
+        self.aborted_handshakes = 0  # in a row
         self.refusal: Refusal | None = None
         self._refused = False
         self._refused_s = 0.0
@@ -162,6 +189,8 @@ class Link:
             bytes_in=self.bytes_in,
             bytes_out=self.bytes_out,
             refusal=self.refusal if time.monotonic() - self._refused_s < REFUSAL_S else None,
+            rtt_us=self.rtt_us if session is not None else None,
+            key=session.keys.peer if session is not None else "",
         )
 
 
@@ -222,6 +251,8 @@ class Roster:
     me: Greeting
     owner: Callable[[str], str] = lambda _node: ""
     peers: dict[str, Peer] = field(default_factory=dict)
+    key: KeyPair | None = None
+    own_keys: tuple[str, ...] = ()
 
     def sessions(self) -> Iterator[Session]:
         """Every live session."""
@@ -229,6 +260,36 @@ class Roster:
             for link in peer.links:
                 if link.session is not None:
                     yield link.session
+
+    def key_owner(self, key: str) -> Peer | None:
+        return next((peer for peer in self.peers.values() if key in peer.line.keys), None)
+
+    def outdated(self, session: Session) -> bool:
+        """Whether clusterips has newer keys than the session was made with."""
+        theirs = session.link.peer.line.keys
+        return self.key is not None and session.keys != (self.key.public, *theirs[-1:])
+
+    def authenticate(self, greeting: Greeting, keys: SessionKeys) -> Refusal | None:
+        """Why a new connection with these keys may not speak as this node."""
+        if self.key is None:
+            return None
+        if not keys.own:
+            return Refusal(Reason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys")
+        if keys.own not in self.own_keys:  # removed by a reload during the handshake
+            return unknown_key(keys.own)
+        hello, owner = greeting.hello, self.key_owner(keys.peer)
+        if owner is None:
+            return unknown_key(keys.peer)
+        if owner.line.name != hello.name:
+            text = f"node {hello.name!r} uses the key of {owner.line.name!r}"
+            return Refusal(Reason.WRONG_KEY, text)
+        if self.owner(hello.node) == hello.name:  # a commit outweighs what others have shown
+            return None
+        for other in self.peers.values():
+            if other is not owner and other.node == hello.node:
+                text = f"node {hello.name!r} uses the UUID of {other.line.name!r}"
+                return Refusal(Reason.DUPLICATE, text)
+        return None
 
     def admit(
         self, greeting: Greeting, index: int, *, host: str = "", dialled: Link | None = None
@@ -331,3 +392,7 @@ class Roster:
             return True
         peer.may_dial.clear()
         return False
+
+
+def unknown_key(key: str) -> Refusal:
+    return Refusal(Reason.UNKNOWN_KEY, f"key={key} is not in clusterips")

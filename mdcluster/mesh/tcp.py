@@ -87,15 +87,18 @@ def absent_of(name: str, hosts: Sequence[str]) -> list[str]:
     return texts
 
 
-def listen_early(host: str, port: int, backlog: int) -> int:
+def listen_early(host: str, port: int, backlog: int, *, share: bool = False) -> int:
     """The descriptor of a socket that listens on an address which this host may get yet: ip(7),
-    IP_FREEBIND. OSError if it cannot."""
+    IP_FREEBIND. OSError if it cannot. share: beside an earlier such socket, during a key change."""
     family, address = _of(host, port)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, share)
         sock.bind(address)
+        # Only after the first bind, so that a second daemon still gets EADDRINUSE.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         sock.listen(backlog)
         return sock.detach()
 

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
 
+from mdcluster.config.keystore import KeyPair
 from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.options import Limits
@@ -65,7 +66,14 @@ class Lines(logging.Handler):
 class Node:
     """A mesh and what it reported."""
 
-    def __init__(self, me: Hello, hosts: tuple[str, ...], limits: Limits, ports: tuple[int, ...]):
+    def __init__(
+        self,
+        me: Hello,
+        hosts: tuple[str, ...],
+        limits: Limits,
+        ports: tuple[int, ...],
+        key: KeyPair | None = None,
+    ):
         self.me = me
         self.up: list[str] = []
         self.downs: list[tuple[str, str]] = []
@@ -78,13 +86,14 @@ class Node:
         log.addHandler(self.heard)
         self.mesh = Mesh(
             me,
-            Line(me.name, tuple(zip(hosts, ports, strict=True))),
+            Line(me.name, tuple(zip(hosts, ports, strict=True)), (key.public,) if key else ()),
             (),
             on_message=lambda node, payload: self.inbox.append((node, payload)),
             on_up=self._on_up,
             on_down=self._on_down,
             limits=limits,
             log=log,
+            key=key,
         )
 
     def _on_up(self, them: Hello) -> None:
@@ -98,7 +107,7 @@ class Node:
 
     @property
     def line(self) -> Line:
-        return Line(self.me.name, self.mesh.addresses)
+        return Line(self.me.name, self.mesh.addresses, self.mesh.roster.own_keys)
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -130,9 +139,10 @@ class Lab:
         hosts: tuple[str, ...] = ("127.0.0.1",),
         ports: tuple[int, ...] = (),
         limits: Limits = LIMITS,
+        key: KeyPair | None = None,
     ) -> Node:
         node = Node(
-            hello(me) if isinstance(me, int) else me, hosts, limits, ports or (0,) * len(hosts)
+            hello(me) if isinstance(me, int) else me, hosts, limits, ports or (0,) * len(hosts), key
         )
         self.nodes.append(node)
         await node.mesh.start()

@@ -1,0 +1,27 @@
+"""A link's round-trip time, from PING and PONG frames.
+
+TCP_INFO would not do: on a quiet link the kernel's estimate is dominated by delayed ACKs.
+"""
+
+import time
+from typing import Final
+
+PING, PONG = b"\x05", b"\x06"
+SINCE_VERSION: Final = 3
+"""Older peers would count these frames as garbage."""
+
+
+def ping_frame() -> bytes:
+    return PING + _now_us().to_bytes(8)
+
+
+def pong_frame(ping: bytes) -> bytes:
+    return PONG + ping[1:9]
+
+
+def elapsed_us(pong: bytes) -> int:
+    return max(_now_us() - int.from_bytes(pong[1:9]), 0)
+
+
+def _now_us() -> int:
+    return time.monotonic_ns() // 1000

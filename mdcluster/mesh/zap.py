@@ -1,0 +1,41 @@
+"""The ZAP handler (ZeroMQ RFC 27): decides which client keys may complete a CURVE handshake.
+
+It reports the key as the connection's User-Id, which admission compares with the name in HELLO.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import zmq
+
+from mdcluster.config.keytext import encode_key
+from mdcluster.mesh.pump import Pump
+
+ENDPOINT: Final = "inproc://zeromq.zap.01"
+
+
+class ZapHandler:
+    """Serves every listener of ``context``; ``allow(key, host)`` decides."""
+
+    def __init__(
+        self, context: "zmq.Context[zmq.Socket[bytes]]", allow: Callable[[str, str], bool]
+    ) -> None:
+        self._allow = allow
+        self._pump = Pump(context.socket(zmq.ROUTER), 0, self)
+        self._pump.sock.bind(ENDPOINT)
+
+    def close(self) -> None:
+        self._pump.close()
+
+    def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
+        route, empty, version, request, _, host, _, _, raw_key = (part.bytes for part in parts)
+        key = encode_key(raw_key)
+        status = b"200" if self._allow(key, host.decode()) else b"400"
+        reply = [route, empty, version, request, status, b"", key.encode(), b""]
+        self._pump.sock.send_multipart(reply, zmq.NOBLOCK)
+
+    def on_event(self, event: int, value: int) -> None:
+        """No events are monitored."""
+
+    def on_idle(self) -> None:
+        """Nothing is deferred."""
