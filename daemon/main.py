@@ -16,11 +16,13 @@ from mdcluster.config.clusterips import (
     find_self,
     load_cluster_file,
 )
+from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.core.timing import proof
 from mdcluster.daemon.errors import exit_code
 from mdcluster.daemon.host import doubts
+from mdcluster.daemon.keys import plain_text_warnings, print_key
 from mdcluster.daemon.resources import take_resources
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.errors import MdclusterError
@@ -86,13 +88,21 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="ignore the cluster's stored timings; stop every daemon first, then use it on all",
     )
-    made.add_argument("--json", action="store_true", help="with --self-test: as JSON")
+    made.add_argument(
+        "--keygen",
+        action="store_true",
+        help="create this node's key pair if it has none, print key=... for its clusterips line",
+    )
+    made.add_argument("--rotate", action="store_true", help="with --keygen: add a new key pair")
+    made.add_argument("--json", action="store_true", help="with --keygen or --self-test: as JSON")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
 
 
 def main(argv: list[str] | None = None) -> int:
     args = parser().parse_args(argv)
+    if args.rotate and not args.keygen:
+        parser().error("--rotate needs --keygen")
     if args.self_test:
         return _self_test(json=args.json)
     read_settings = partial(
@@ -100,10 +110,14 @@ def main(argv: list[str] | None = None) -> int:
     )
     try:
         settings = read_settings()
+        if args.keygen:
+            print_key(settings.paths.state_dir, rotate=args.rotate, as_json=args.json)
+            return 0
         file = load_cluster_file(args.clusterips)
         hosts = [address.host for node in file.nodes for address in node.addresses]
         check_names(settings, (node.name for node in file.nodes))
         line = find_self(file, args.name, local_hosts(hosts) if args.name is None else ())
+        load_key_pair(settings.paths.state_dir, line, args.clusterips)  # report errors early
     except MdclusterError as error:
         return _fail(error)
     if args.check:
@@ -127,6 +141,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
     """Tell what the files come to; the exit code is the one that the daemon would end with."""
     print("\n".join([f"this node: {me.name}", *proof(settings.timing), *described(settings)]))
     warnings, errors = asyncio.run(_addresses(file, me))
+    warnings += plain_text_warnings(file)
     try:
         watchdog_of(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:

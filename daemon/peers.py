@@ -3,16 +3,21 @@
 It talks to the nodes of clusterips, and to those that have left it but not the cluster. A node
 whose line is gone is still a voter until a commit says otherwise, and still runs its arrays until
 it has stopped them. Cut off at once it could do neither in order: it would have to be fenced. So it
-stays a peer for as long as the committed state names it.
+stays a peer for as long as the committed state names it, unless its key is revoked.
 """
 
 import asyncio
 import dataclasses
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from mdcluster.config.clusterips import ClusterFile, NodeLine
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.keystore import KeyPair
 from mdcluster.core.model import ArrayState, NodeId
 from mdcluster.core.view import NodeView
+from mdcluster.daemon import keys
+from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Hello
 from mdcluster.mesh.mesh import Mesh
 from mdcluster.mesh.roster import Line, LinkState
@@ -33,12 +38,14 @@ class Peers:
         runtime: Runtime,
         view: Callable[[], NodeView],
         met: Callable[[NodeId, str], None],
+        key: KeyPair | None = None,
     ) -> None:
         """met: is told the name of each node that is there."""
         self._hello = hello
         self._runtime = runtime
         self._view = view
         self._met = met
+        self._file = file
         self._wanted = lines_of(file, me)
         self._departing: dict[str, Line] = {}
         self._timer: asyncio.TimerHandle | None = None
@@ -50,6 +57,7 @@ class Peers:
             on_up=self._up,
             on_down=lambda node, _reason: runtime.peer_down(node),
             owner=self._owner,
+            key=key,
         )
         runtime.on_formed = self._say_formed
 
@@ -78,12 +86,32 @@ class Peers:
         up = {link.name for link in self.mesh.links() if link.state is LinkState.UP}
         return [name for name in cut_off(self._wanted, lines_of(file, me)) if name in up]
 
+    def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
+        """The last step of a reload that can fail (ConfigError); `change` must follow."""
+        keys.check_reload(self.mesh.roster, file, me, path)
+        if key is not None:
+            try:
+                self.mesh.set_key(key, me.keys)
+            except MeshError as error:
+                raise ConfigError(str(error)) from None
+
+    def warnings(self) -> tuple[str, ...]:
+        """About the security of the mesh."""
+        return (
+            *keys.plain_text_warnings(self._file),
+            *keys.key_change_warnings(self.mesh.roster),
+            *self.departure_warnings(),
+        )
+
+    def departure_warnings(self) -> list[str]:
+        return [*keys.departure_warnings(self._departing.values())]
+
     def change(self, file: ClusterFile, me: NodeLine) -> None:
         """clusterips was read again."""
         new = lines_of(file, me)
         names = {line.name for line in new}
         self._departing.update({x.name: x for x in self._wanted if x.name not in names})
-        self._wanted = new
+        self._file, self._wanted = file, new
         self._tell()
         self._say(dataclasses.replace(self._hello, voters_digest=file.digest()))
 
@@ -139,4 +167,4 @@ def lines_of(file: ClusterFile, me: NodeLine) -> list[Line]:
 
 def line_of(node: NodeLine) -> Line:
     """A line of clusterips as the mesh takes it."""
-    return Line(node.name, tuple((a.host, a.port) for a in node.addresses))
+    return Line(node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked)

@@ -21,6 +21,7 @@ from pathlib import Path
 from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_cluster_file
 from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import StateLock, keep, load_or_create
+from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.control.server import ControlServer
 from mdcluster.core.events import (
@@ -45,6 +46,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.host import doubts
+from mdcluster.daemon.keys import plain_text_warnings
 from mdcluster.daemon.mdstat import MdstatCopy
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.sdnotify import SystemdNotifier
@@ -151,6 +153,9 @@ class Service:
             check_names(settings, (node.name for node in new.nodes))  # as the next start will
             line = self._find_self(new)
             self._refuse_to_cut_off(new, line)
+            key = load_key_pair(self._settings.paths.state_dir, line, place.clusterips)
+            assert self._peers is not None
+            self._peers.set_key(new, line, place.clusterips, key)
         except ConfigError as error:
             for text in str(error).splitlines():
                 log.error("not reloaded: %s", text)
@@ -158,7 +163,6 @@ class Service:
         others = _changed(self._settings, settings)
         self._settings = dataclasses.replace(self._settings, resync=settings.resync)
         self._place = dataclasses.replace(place, cluster_file=new, line=line)
-        assert self._peers is not None
         assert self._runtime is not None
         self._peers.change(new, line)
         self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
@@ -166,11 +170,12 @@ class Service:
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
         log.info("%s was read again: %d nodes", place.clusterips, len(new.nodes))
-        if not others:
-            return ""
-        note = f"changes of {', '.join(others)} take a restart of this daemon"
-        log.warning("%s", note)
-        return note
+        notes = self._peers.departure_warnings()
+        if others:
+            notes.append(f"changes of {', '.join(others)} take a restart of this daemon")
+        for note in notes:
+            log.warning("%s", note)
+        return "; ".join(notes)
 
     def _find_self(self, new: ClusterFile) -> NodeLine:
         """ConfigError if it takes another daemon to be what this line says."""
@@ -385,7 +390,8 @@ class Service:
         self._observer.name(me.node, place.line.name)
         met = self._observer.name
         current = partial(current_hello, node)
-        peers = Peers(current(hello), place.cluster_file, place.line, runtime, node.view, met)
+        key = load_key_pair(self._settings.paths.state_dir, place.line, place.clusterips)
+        peers = Peers(current(hello), place.cluster_file, place.line, runtime, node.view, met, key)
         runtime.on_cluster = partial(peers.amend, current)
         return peers
 
@@ -485,6 +491,8 @@ class Service:
 
     async def _warn(self) -> None:
         """Of what `--check` warns of, too: not everybody runs that."""
+        for text in plain_text_warnings(self._place.cluster_file):
+            log.warning("%s", text)
         for text in await asyncio.to_thread(lambda: [*doubts(self._settings)]):
             log.warning("%s", text)
 

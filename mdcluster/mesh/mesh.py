@@ -179,7 +179,7 @@ class Mesh:
             for listener in self._listeners:
                 listener.retire()
             self._retired = [x for x in (*self._retired, *self._listeners) if not x.closed()]
-            self._listeners = listeners
+            self._listeners[:] = listeners
         self.roster.key, self.roster.own_keys = key, own_keys
 
     def _update(self, peer: Peer, line: Line) -> None:

@@ -78,7 +78,8 @@ async def test_raw_tcp_garbage(data: bytes) -> None:
             writer.close()
             with contextlib.suppress(ConnectionError):
                 await writer.wait_closed()
-        assert set(b.mesh.refusals) <= {"not-zeromq", "no-hello", "garbage"}
+        # A run of 0xff is a valid greeting, with a security mechanism other than ours.
+        assert set(b.mesh.refusals) <= {"not-zeromq", "no-hello", "garbage", "plain-text"}
         # Of a connection that has gone before it was looked at nobody can say where it came from.
         told = re.compile(r"^(127\.0\.0\.1|unknown host): refused \(([a-z-]+)\)")
         found = [told.match(line) for line in b.warnings("refused")]
@@ -159,7 +160,7 @@ async def test_too_many_connections() -> None:
     ("changes", "reason", "text"),
     [
         ({"cluster": "other"}, "cluster", "cluster 'other'"),
-        ({"versions": (2, 3)}, "version", "install the same version"),
+        ({"versions": (2, 3)}, "version", "upgrade mdcluster"),
         ({"timing_digest": "x"}, "timings", "different timings"),
         ({"voters_digest": "x"}, "voters", "different voters"),
         ({"node": uuid_of(2)}, "own-uuid", "our own UUID"),

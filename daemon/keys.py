@@ -1,0 +1,73 @@
+"""Mesh keys as the administrator meets them: --keygen, the checks of a reload, warnings."""
+
+import ipaddress
+import json
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from mdcluster.config.clusterips import ClusterFile, NodeLine
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.keystore import keygen
+from mdcluster.mesh.roster import Line, Roster
+
+
+def print_key(state_dir: Path, *, rotate: bool, as_json: bool) -> None:
+    key = keygen(state_dir, rotate=rotate).public
+    print(json.dumps({"key": key}) if as_json else f"key={key}")
+
+
+def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
+    hosts = (address.host for node in file.nodes for address in node.addresses)
+    if not file.keyed and not all(map(_is_loopback, hosts)):
+        yield (
+            "clusterips has no keys, so the mesh is neither authenticated nor encrypted; run "
+            "mdclusterd --keygen on each node and append the output to its line (docs/SECURITY.md)"
+        )
+
+
+def key_change_warnings(roster: Roster) -> Iterator[str]:
+    """Changes of keys that are not complete."""
+    outdated = {s.link.peer.line.name: s.keys for s in roster.sessions() if roster.outdated(s)}
+    for name, keys in outdated.items():
+        yield (
+            f"the link to {name} still uses {'an old key' if keys.own else 'plain text'}; install "
+            f"the same clusterips on {name} and run mdcadm --reload there"
+        )
+
+
+def departure_warnings(departing: Iterable[Line]) -> Iterator[str]:
+    for line in departing:
+        if line.keys:
+            yield (
+                f"the key of {line.name} stays valid until it has left the cluster; to cut it off "
+                "now, restore its line with key=revoked"
+            )
+
+
+def check_reload(roster: Roster, new: ClusterFile, me: NodeLine, path: Path) -> None:
+    """ConfigError if the file would switch keys off, or cut a live node off by accident."""
+    if roster.key is not None and not new.keyed:
+        raise ConfigError(
+            f"{path}:{me.line}: the keys are missing, and a reload does not switch them off; "
+            "restore them, or stop all daemons and start them with this file"
+        )
+    lines = {node.name: node for node in new.nodes}
+    for session in roster.sessions():
+        name = session.link.peer.line.name
+        peer = lines.get(name)
+        if not session.keys.own or (peer is not None and peer.revoked):
+            continue
+        for node, key in ((me, session.keys.own), (peer, session.keys.peer)):
+            if node is not None and key not in node.keys:
+                raise ConfigError(
+                    f"{path}:{node.line}: the link to {name} still uses key={key}; to rotate it, "
+                    "list the new key after it and reload all nodes first; to cut the node off, "
+                    "write key=revoked"
+                )
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
