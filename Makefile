@@ -65,6 +65,11 @@ cluster: $(READY) ## real daemons, real sockets, real files
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))
 
+.PHONY: sim-soak
+sim-soak: SEEDS := 10000
+sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
+	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)
+
 vm: vm-tools $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
 	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm

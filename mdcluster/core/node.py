@@ -215,7 +215,11 @@ class Node:
             self.writer,
             outlives=self._outlives,
         )
-        self.holds = Holds(env, moves_alone=self._serial_holds)
+        self.holds = Holds(
+            env,
+            moves_alone=self._serial_holds,
+            numbered_turns=lambda: self.ledger.cluster.level >= 3,
+        )
         self.replica = Replica(
             env,
             self.ledger,

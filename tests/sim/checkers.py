@@ -67,6 +67,7 @@ class Checkers:
         self.acked: dict[tuple[str, int], int] = {}
         self.pinned_seen: dict[tuple[str, int], tuple[int, DeviceId]] = {}
         self.stable_seen: dict[tuple[str, int], int] = {}
+        self.lagging_seen: dict[tuple[str, int], tuple[int, Leg]] = {}
         self.sent_in: tuple[int, int] = (0, 0)
         self.fenced_alive: set[Life] = set()
 
@@ -204,6 +205,7 @@ class Checkers:
             self.acked,
             self.pinned_seen,
             self.stable_seen,
+            self.lagging_seen,
         )
         for seen in known:
             for key in [key for key in seen if key[0] == array and key[1] >= end]:
@@ -370,7 +372,13 @@ class Checkers:
             )
         self._stable(array, block, value)
         first = leg.device == array.readable()[0] and not self._failed_here_alone(array, leg)
-        if array.pinned and first and not self._failed_elsewhere(leg):
+        if array.pinned and first and self._failed_elsewhere(array, leg):
+            # Others read another member already; this host must still agree with itself.
+            seen, same = self.lagging_seen.get(where, (0, leg))
+            if 0 < value < seen and same is leg:
+                self.fail(f"(7) {array.host.name} rereads {value} after {seen} in block {block}")
+            self.lagging_seen[where] = (value, leg)
+        elif array.pinned and first:
             seen, source = self.pinned_seen.get(where, (0, leg.device))
             if 0 < value < seen and source in array.readable():
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
@@ -383,8 +391,14 @@ class Checkers:
         used = {m.device for m in state.in_sync} if state is not None else set()
         return any(x.faulty and x.role < leg.role and x.device in used for x in array.legs)
 
-    def _failed_elsewhere(self, leg: Leg) -> bool:
+    def _failed_elsewhere(self, reader: MdArray, leg: Leg) -> bool:
         """Whether another host has gone over to the next member, and this one will any moment."""
+        entry = self.applied_newest.get(reader.uuid)
+        own = self.applied_by_life.get((reader.host.life, reader.uuid), ZERO)
+        # That host may have died since, or have started without the member.
+        missed = entry.state if entry is not None and own < entry.stamp else None
+        if isinstance(missed, ArrayState) and all(m.device != leg.device for m in missed.writable):
+            return True
         arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
         there = (one for array in arrays for one in array.legs if one.disk is leg.disk)
         return any(one.faulty for one in there)

@@ -48,7 +48,8 @@ class Copying:
                 if array.recovering and kind is not SyncKind.BITMAP:
                     kind = SyncKind.RECOVER
                 position = position if kind in BY_POSITION else 0
-            array.sync = Sync(effect.serial, kind, position)
+            # The kernel driver starts no sync thread while a failure is pending.
+            array.sync = Sync(effect.serial, kind, position, has_thread=not array.failure_held)
         self.done(effect, None)
 
     def stop_sync(self, effect: StopSync) -> None:
@@ -92,7 +93,7 @@ class Copying:
             left_out = blocks.pop(self.world.rng.randrange(planned))  # md says so
             sync.left_out |= array.whole(1 << left_out)
         self.world.load["windows"] += 1
-        sync.copying, sync.mismatched = True, 0
+        sync.copying, sync.mismatched, sync.has_thread = True, 0, True
         self._copy_next(effect, array, sync, deque(blocks), (planned, 0))
 
     def _cut_short(self, effect: LimitSync, sync: Sync, planned: int) -> bool:

@@ -84,6 +84,7 @@ class Sync:
     mismatched: int = 0  # blocks found different in this step, on each member for itself
     stopping: bool = False
     frozen: bool = False  # before a member is failed
+    has_thread: bool = True  # only md's sync thread can wait for a failed write
     interrupted: bool = False  # a member came or went: md goes no further
 
 
@@ -472,14 +473,18 @@ class MdArray:
         """A hold is being moved, or a sync stopped, and waits for a failure: no member can be
         changed meanwhile."""
         quirks = self.host.world.quirks
-        stops = self.sync is not None and (self.sync.stopping or self.sync.frozen)
+        sync = self.sync
+        stops = sync is not None and sync.has_thread and (sync.stopping or sync.frozen)
         return bool(self.held) and ((self.moving and quirks.jams) or (stops and quirks.stalls))
 
     def freeze_to_fail(self, state: ArrayState) -> None:
         """As the kernel driver does before a member is faulty."""
         good = {member.device for member in state.writable}
-        if self.sync is not None and any(x.device not in good for x in self.legs if not x.faulty):
+        unreleased = (leg for leg in self.legs if leg.blocked or not leg.faulty)
+        if self.sync is not None and any(leg.device not in good for leg in unreleased):
             self.sync.frozen = True
+            if not self.jammed:
+                self.sync.has_thread = False  # the freeze returns only when the thread has ended
 
     def free_hold(self, failed: tuple[DeviceId, ...]) -> None:
         """`active`, which alone md takes then; it remembers where these members are not read."""

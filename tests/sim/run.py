@@ -1,6 +1,6 @@
 """Run many seeds, or replay one in words.
 
-    python -m tests.sim.run --seeds 1000 [--first 1] [--jobs 2]
+    python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2]
     python -m tests.sim.run --replay SEED [--everything]
 
 Prints seeds, simulated hours, speed against real time and the load that was on; a run whose
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import random
 import subprocess
 import sys
 import time
@@ -26,6 +27,7 @@ from tests.sim.words import Words
 
 SAMPLE = 8
 CHUNK = 10
+PROGRESS_SEEDS = 500
 
 LOAD_MIN = {
     "elections": 2.0,
@@ -70,7 +72,10 @@ class Result:
 
 def one(seed: int) -> Result:
     """Run one seed."""
-    world, violation = run_seed(seed, node_core)
+    try:
+        world, violation = run_seed(seed, node_core)
+    except Exception as error:  # noqa: BLE001 - name the seed; its replay shows the traceback
+        return Result(seed, f"the simulator raised {error!r}", 0, 0)
     load = Counter(world.load)
     load["events"] = world.events
     load["messages"] = world.network.sent
@@ -132,10 +137,14 @@ def report(results: list[Result], real_s: float) -> None:
         print("VOID, the load was too low: " + "; ".join(low))
 
 
+def first_seed(text: str) -> int:
+    return random.randrange(1, 10**9) if text == "random" else int(text)
+
+
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=100)
-    parser.add_argument("--first", type=int, default=1)
+    parser.add_argument("--first", type=first_seed, default=1, help="a number, or 'random'")
     parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
@@ -147,6 +156,7 @@ def main(argv: list[str] | None = None) -> int:
         return 0
     if args.replay is not None:
         return replay(args.replay, everything=args.everything)
+    print(f"seeds {args.first} to {args.first + args.seeds - 1}", flush=True)
     return many(list(range(args.first, args.first + args.seeds)), args.jobs)
 
 
@@ -164,6 +174,8 @@ def many(seeds: list[int], jobs: int) -> int:
         if result.violation:
             print(f"seed {result.seed}: {result.violation}", flush=True)
             print(f"  replay: make sim REPLAY={result.seed}", flush=True)
+        if len(results) % PROGRESS_SEEDS == 0:
+            print(f"{len(results)} of {len(seeds)} seeds done", flush=True)
     report(results, time.monotonic() - began_s)
     sample = results[:: max(1, len(results) // SAMPLE)][:SAMPLE]
     again = traces_again([result.seed for result in sample])

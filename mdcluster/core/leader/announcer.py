@@ -9,9 +9,11 @@ Rules of this file:
 * Of the nodes whose md moves a hold at some risk (`Report.serial_holds`) one is told at a time,
   the next when that one has answered or is fenced; so too to let go. The others are told at
   once. Nobody waits for the answers to a release, but that a node that moves alone gets its turn.
+  Each turn has its own serial, so a duplicate of an earlier one neither starts nor ends a turn.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.local.holds import announcement
@@ -106,9 +108,7 @@ class Announcer:
     def _tell(self, window: tuple[int, int], complete: int, lives: set[Life]) -> None:
         lo, hi = hold_range(self._state, *window)
         self.window = window
-        self._number += 1
-        serial = announcement(self._serial, self._number)
-        self._message = Hold(self._term, self._state.uuid, serial, lo, hi, complete)
+        self._message = Hold(self._term, self._state.uuid, self._next_serial(), lo, hi, complete)
         self._unconfirmed = set(lives)
         self._problems.clear()
         self._resend_ms = self._env.timing.retry_min_ms
@@ -116,6 +116,13 @@ class Announcer:
             self._free -= lives
         self._due.update(dict.fromkeys(lives - self._free, self._message))
         self._send()
+
+    def _next_serial(self) -> int:
+        self._number += 1
+        return announcement(self._serial, self._number)
+
+    def _for_new_turn(self, life: Life, hold: Hold) -> Hold:
+        return replace(hold, serial=self._next_serial()) if self._moves_alone(life) else hold
 
     def _send(self) -> None:
         """To all that have not answered; of those that move alone, to the one whose turn it is."""
@@ -137,7 +144,8 @@ class Announcer:
         waiting = sorted(life for life in self._due if self._moves_alone(life))
         later = [life for life in waiting if life > after]
         self._moving = next(iter(later or waiting), None)
-        if self._moving is not None and self._moving != after:
+        # A new round over nodes that could not confirm waits for the timer.
+        if self._moving is not None and (later or self._moving not in self._problems):
             self._env.send(self._moving.node, self._due[self._moving])
             self._resend_ms = self._env.timing.retry_min_ms
             self._env.after(self.key, self._resend_ms)
@@ -157,6 +165,7 @@ class Announcer:
             return False
         if msg.problem:
             self._problems[sender] = msg.problem  # the timer asks again
+            self._due[sender] = self._for_new_turn(sender, told)
             self._next_turn(sender)
             return False
         if told.lo_sectors == told.hi_sectors and self._moves_alone(sender):
@@ -191,7 +200,7 @@ class Announcer:
     def _tell_too(self, life: Life, message: Hold) -> None:
         """One that was not told the latest, or knows nothing of it any more, has to confirm it."""
         self._unconfirmed.add(life)
-        self._due[life] = message
+        self._due[life] = message = self._for_new_turn(life, message)
         self._resend_ms = self._env.timing.retry_min_ms
         if not self._moves_alone(life) or self._has_turn(life):
             self._env.send(life.node, message)

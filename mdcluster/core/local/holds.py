@@ -6,7 +6,8 @@ Rules of this file:
   late or often it arrives; the same again is confirmed again.
 * A hold is confirmed only by the outcome of the very last HoldRange asked of the driver, and
   only if no write is held by a failure there (else 'failure pending'; asked again, it is
-  sampled again).
+  sampled again). A node that moves alone gives up its turn with any answer, so it answers a
+  duplicate from memory: its next turn comes with a new serial.
 * Holds outlive their writer: only a newer announcement moves them, or the released end of
   the pass. They are never dropped on a time-out. Where md moves a hold at some risk
   (`moves_alone`) not even the end moves it: the writer says when it is this node's turn.
@@ -14,6 +15,7 @@ Rules of this file:
   whole, as if by an announcement older than any.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from mdcluster.core.effects import HoldRange
@@ -52,6 +54,7 @@ class _Announced:
     complete_sectors: int  # the highest told of this pass
     confirmed: bool = False
     inherited: bool = False  # of which pass, if any, nobody here knows
+    problem: str = ""  # the last answer, unless it was a confirmation
 
     @property
     def key(self) -> tuple[int, int]:
@@ -61,7 +64,15 @@ class _Announced:
 class Holds:
     """The follower's side of every pass; one per node. The writer keeps its knowledge here too."""
 
-    def __init__(self, env: Env, *, moves_alone: bool = False) -> None:
+    def __init__(
+        self,
+        env: Env,
+        *,
+        moves_alone: bool = False,
+        numbered_turns: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """numbered_turns: false while the writer may be of level 2, which reuses the serial."""
+        self._numbered_turns = numbered_turns
         self._env = env
         self._moves_alone = moves_alone
         self._announced: dict[ArrayId, _Announced] = {}
@@ -104,6 +115,8 @@ class Holds:
             return  # the answer is on its way
         if present.confirmed:
             self._ack(present, "")
+        elif present.problem and self._moves_alone and self._numbered_turns():
+            self._ack(present, present.problem)
         else:
             self._ask(hold.array, hold.lo_sectors, hold.hi_sectors)
 
@@ -122,7 +135,7 @@ class Holds:
         if (event.lo_sectors, event.hi_sectors) != (hold.lo_sectors, hold.hi_sectors):
             return
         problem = event.problem or ("" if event.clean else FAILURE_PENDING)
-        present = replace(present, confirmed=not problem)
+        present = replace(present, confirmed=not problem, problem=problem)
         self._announced[event.array] = present
         self._ack(present, problem)
 

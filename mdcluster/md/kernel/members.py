@@ -108,10 +108,12 @@ class KernelMembers(KernelHolds):
         member.failed = True
         member.set_changing(False)
         self.was_degraded = True
-        if "faulty" in member.dir.flags:
-            return
+        # Also if md failed it by itself: the sync thread may be waiting for a failed write, and
+        # `hasten` can end that wait only while this commit is being applied.
         if self.syncing:
             self.freeze()
+        if "faulty" in member.dir.flags:
+            return
         if member.entry.role >= 0 and not self.read_only:
             member.dir.write("state", "blocked")
             end_s = time.monotonic() + drain_s

@@ -436,6 +436,8 @@ def test_nodes_that_move_holds_alone_are_told_one_after_the_other() -> None:
     assert bench.held(N3) == (0, 8 * MIB)
     assert limits_of(bench.ack(N3)) == []
     first = bench.sent[N3.node]
+    assert limits_of(bench.ack(N2)) == []  # a late answer to its first turn
+    bench.later(bench.env.timing.retry_max_ms)
     assert limits_of(bench.ack(N2)) == [8 * MIB]
     assert bench.held(N2) == (0, 16 * MIB) and bench.sent[N3.node] is first
     bench.now.on_gone(N2)  # fenced: nobody waits for its move any more

@@ -1,0 +1,98 @@
+"""Violations that random seeds once found, as scripts: seeds change with the core, these do not."""
+
+import pytest
+
+from mdcluster.core.local.holds import Holds
+from mdcluster.core.model import FailMember
+from tests.sim.checkers import Checkers
+from tests.sim.cores import node_core
+from tests.sim.faults import SECOND_US
+from tests.sim.mdmodel import Sync
+from tests.sim.network import Weather
+from tests.sim.planted import Planted, planted
+from tests.sim.scenes import _both_ways, _others, _writer, mix_of
+from tests.sim.swarm import run_seed
+from tests.sim.world import Quirks
+
+
+def isolated_reader(run):
+    """A cut-off host reads a failed member, and every host that had set it faulty dies."""
+    world, writer = run.world, _writer(run)
+    follower, isolated = _others(run, writer)
+    world.workload.pause_us = 4_000
+    world.network.cut_pairs(_both_ways(isolated, writer, follower))
+    next(iter(world.disks.values())).bad_writes.add(follower)
+    world.after_us(2 * SECOND_US, world.hosts[writer].crash)
+    world.after_us(2 * SECOND_US + 10_000, world.hosts[writer].boot)
+    world.after_us(4 * SECOND_US, world.hosts[follower].crash)
+
+
+def member_fails_in_resync(run):
+    """A member is failed during a resync, with slow writes in flight to it."""
+    world = run.world
+    world.workload.pause_us = 10_000
+    uuid = world.workload.create(3)
+    for disk in list(world.disks.values())[-3:]:
+        disk.slow_us = 20_000
+
+    def fail():
+        state = world.array(uuid)
+        if state is None or state.sync is None:
+            world.after_us(50_000, fail)
+        else:
+            world.workload.wish(FailMember(uuid, state.in_sync[-1].device, "told to"))
+
+    fail()
+
+
+def faulty_on_a_live_host(self, reader, leg):
+    arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
+    return any(one.faulty for array in arrays for one in array.legs if one.disk is leg.disk)
+
+
+def always(value):
+    return property(lambda self: value, lambda self, _: None)
+
+
+REVERTED = {
+    "failover_is_forgotten_with_its_hosts": Planted(
+        ((Checkers, "_failed_elsewhere", faulty_on_a_live_host),),
+        mix_of(isolated_reader),
+        "(7)",
+    ),
+    "sync_thread_survives_its_freeze": Planted(
+        ((Sync, "has_thread", always(True)),),
+        mix_of(
+            member_fails_in_resync,
+            arrays=0,
+            trouble_us=SECOND_US,
+            quiet_us=6 * SECOND_US,
+            quirks=Quirks(stalls=True),
+            weather=Weather(delay_max_us=20_000),
+        ),
+        "holds writes of a failure",
+    ),
+    "duplicate_hold_moves_out_of_turn": Planted(
+        ((Holds, "_numbered_turns", always(lambda: False)),),
+        mix_of(
+            member_fails_in_resync,
+            arrays=0,
+            hosts=4,
+            trouble_us=SECOND_US,
+            quirks=Quirks(serial_holds=True),
+            weather=Weather(delay_max_us=20_000, duplicate=0.9, in_order=False),
+        ),
+        "move holds at once",
+        seeds=300,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", sorted(REVERTED))
+def test_violation_returns_only_without_its_fix(name):
+    bug = REVERTED[name]
+    with planted(bug):
+        seeds = range(1, bug.seeds + 1)
+        seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
+    assert seed is not None
+    assert run_seed(seed, node_core, bug.mix())[1] == ""
