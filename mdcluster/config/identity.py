@@ -146,6 +146,12 @@ def _read(path: Path) -> uuid.UUID | None:
 
 
 def _parse(path: Path, data: bytes) -> uuid.UUID:
+    head = re.match(rb"mdcluster-node ([0-9]{1,9}) ", data)
+    if head and int(head[1]) > 1:
+        raise IdentityError(
+            f"{path} has format {int(head[1])}, and this version of mdcluster reads format 1. "
+            "Nothing was changed: install the version that wrote it"
+        )
     line = _LINE.fullmatch(data)
     if line is None or zlib.crc32(line[1]) != int(line[2], 16):
         raise IdentityError(

@@ -38,7 +38,7 @@ from mdcluster.members.errors import (
 from mdcluster.members.look import Hold, Identity, hold, identity_of
 from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
 from mdcluster.members.projection import project, uuid_of
-from mdcluster.members.proof import Standing, prove
+from mdcluster.members.proof import Standing, prove, refuse_newer
 from mdcluster.members.slots import area_layout
 from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.cluster_area import Header, NodeEntry
@@ -211,6 +211,7 @@ def _settle(
         at = header.area.ring_offset_bytes(voter)
         raw = reader.read_steady(lambda: read_ring(reader, at, []))
     ring = rings.decode_ring(raw, voter, header, path)
+    refuse_newer(ring.problems)
     return Memo(term, identity, header, ring.next_index(_LANE), standing.has_nonce)
 
 

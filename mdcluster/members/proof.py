@@ -1,5 +1,6 @@
 """Is the device at a path the one that is meant? Asked before it is written to. Blocking."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from uuid import UUID
 
@@ -8,7 +9,7 @@ from mdcluster.members.nonceblock import plain_problem, read_nonce, was_used_sin
 from mdcluster.metadata import cluster_area, layout
 from mdcluster.metadata.cluster_area import Header
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import DeviceError
+from mdcluster.metadata.errors import DeviceError, MetadataError, NewerFormatError
 from mdcluster.metadata.scan import header_copies, read_member
 from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
 
@@ -38,11 +39,13 @@ def prove(path: str, array: UUID, device: UUID) -> Standing:
         if nonce is not None and not _is(nonce.array, nonce.device, array, device):
             nonce = None
         used_since = was_used_since(reader, nonce)
-        header = _header(reader)
+        header, problems = _header(reader)
         torn = superblock is None and _looks_like_md(reader)
     ours = superblock is not None and _is(
         superblock.set_uuid, superblock.device_uuid, array, device
     )
+    if ours and nonce is None:
+        refuse_newer(problems)
     if header is not None and not (
         (ours or torn) and _is(header.array_uuid, header.device_uuid, array, device)
     ):
@@ -57,6 +60,13 @@ def prove(path: str, array: UUID, device: UUID) -> Standing:
     return Standing(superblock, header, nonce is not None, plain)
 
 
+def refuse_newer(problems: Iterable[MetadataError]) -> None:
+    """Raises if a later release wrote the metadata."""
+    for problem in problems:
+        if isinstance(problem, NewerFormatError):
+            raise problem
+
+
 def _is(found_array: UUID, found_device: UUID, array: UUID, device: UUID) -> bool:
     return (found_array, found_device) == (array, device)
 
@@ -69,9 +79,9 @@ def _looks_like_md(reader: DeviceReader) -> bool:
         return True
 
 
-def _header(reader: DeviceReader) -> Header | None:
+def _header(reader: DeviceReader) -> tuple[Header | None, tuple[MetadataError, ...]]:
     """The newest header that can be read, whatever the superblock says."""
     if reader.size_bytes < layout.AREA_OFFSET_BYTES + layout.HEADER_BYTES * layout.HEADER_COPIES:
-        return None
+        return None, ()
     copies = reader.read_steady(lambda: header_copies(reader, []))
-    return cluster_area.newest_header(copies, reader.path)[0]
+    return cluster_area.newest_header(copies, reader.path)

@@ -23,6 +23,7 @@ from mdcluster.metadata.errors import (
     BadChecksumError,
     DamagedError,
     MetadataError,
+    NewerFormatError,
     NoAreaError,
     TooLargeError,
     TooSmallError,
@@ -186,10 +187,10 @@ def decode_header(raw: bytes, where: Where) -> Header:
     _check_seal(raw, where, "header of the cluster area")
     fields = dict(zip(_HEADER_NAMES, _HEADER.unpack_from(raw), strict=True))
     if fields["version"] != VERSION:
-        raise UnsupportedError(
+        raise NewerFormatError(
             where,
             f"cluster area of version {fields['version']}",
-            f"this program knows version {VERSION}",
+            f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
     return _header(fields, raw, where)
 

@@ -154,3 +154,7 @@ class UnsteadyError(MetadataError):
     """No two reads in a row were equal: somebody writes there all the time."""
 
     kind = "unsteady"
+
+
+class NewerFormatError(UnsupportedError):
+    """Intact, and written by a later release: it must not be repaired as if it were damaged."""

@@ -23,6 +23,7 @@ from mdcluster.metadata.errors import (
     ForeignError,
     MetadataError,
     MisplacedError,
+    NewerFormatError,
     NotFoundError,
     StaleError,
     TooLargeError,
@@ -157,8 +158,10 @@ def decode_record(raw: bytes, where: Where) -> Record:
         _RECORD.unpack_from(raw)
     )
     if version != VERSION:
-        raise UnsupportedError(
-            where, f"commit record of version {version}", f"this program knows version {VERSION}"
+        raise NewerFormatError(
+            where,
+            f"commit record of version {version}",
+            f"this program knows version {VERSION}; upgrade mdcluster on this node",
         )
     if lane >= layout.LANES or length > PAYLOAD_BYTES_MAX:
         raise UnsupportedError(where, f"commit record of lane {lane} with {length} bytes")

@@ -55,6 +55,10 @@ def read_notes(path: Path) -> Notes | None:
     try:
         with path.open("rb") as file:
             raw = json.loads(file.read(NOTES_BYTES_MAX))
+        if raw.get("format", 1) != 1:
+            raise DriverError(
+                f"{path} was written by a newer version of mdcluster; install that version again"
+            )
         return _parsed(raw)
     except FileNotFoundError:
         return None

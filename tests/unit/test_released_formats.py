@@ -1,0 +1,110 @@
+"""What each release stored still opens; what a later one stores is refused and left alone."""
+
+import subprocess
+from dataclasses import replace
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from mdcluster.config.errors import IdentityError
+from mdcluster.config.identity import StateLock, load_or_create
+from mdcluster.config.settings import parse_settings
+from mdcluster.core.messages import Beat
+from mdcluster.core.model import CLUSTER_KEY, Entry, Promise
+from mdcluster.core.timing import digest
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.notes import Notes, read_notes
+from mdcluster.members.area import ENTRY_CODEC
+from mdcluster.members.nonceblock import Nonce, decode_nonce
+from mdcluster.metadata import cluster_area, rings
+from mdcluster.metadata.scan import read_member
+from mdcluster.runtime.loop import CODEC
+from mdcluster.runtime.store import EntryRecord, PromiseRecord, Store
+from tests.cluster.images import data_area
+from tests.unit.members import kit
+
+FIXTURES = Path(__file__).parents[1] / "fixtures"
+LEVELS = {"bb6213a": 2}
+
+
+def unpack(release, folder):
+    subprocess.run(["tar", "-xof", FIXTURES / release / "stored.tar.xz", "-C", folder], check=True)
+    (folder / "state").chmod(0o700)
+
+
+@pytest.mark.parametrize("release", LEVELS)
+def test_everything_that_a_release_stored_opens(release, tmp_path):
+    unpack(release, tmp_path)
+    with StateLock.acquire(tmp_path / "state") as lock:
+        node = load_or_create(lock).node
+    store = Store.open(tmp_path / "state", fresh=False)
+    store.close()
+    cluster, array = (record.entry for record in store.memory.entries.values())
+    assert (cluster.state.level, cluster.state.voters[0].node) == (LEVELS[release], str(node))
+    assert [member.state for member in array.state.members] == ["in_sync", "in_sync", "faulty"]
+    for image in (tmp_path / "images/d0", tmp_path / "images/d1"):
+        member = read_member(str(image))
+        assert not member.all_problems
+        assert str(member.header.cluster_uuid) == cluster.state.uuid
+        assert ENTRY_CODEC.decode_as(Entry, member.rings[0].newest("array").payload) == array
+        assert data_area(image).rstrip(b"\0") == b"\x5a" * 65536
+    vote = (tmp_path / "vote").read_bytes()
+    assert CODEC.decode(vote).vector == (cluster, array)
+    assert CODEC.encode(CODEC.decode(vote)) == vote
+    assert CODEC.decode((tmp_path / "beat").read_bytes()) == Beat(2, 7, 5, ())
+    nonce = decode_nonce((tmp_path / "nonce").read_bytes())
+    assert nonce == Nonce(UUID(int=1), UUID(int=2), b"n" * 16)
+    members = {"sdb": ((8, 16), "d", "/dev/sdb")}
+    assert read_notes(tmp_path / "notes") == Notes("array", 24, False, members)
+
+
+def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path):
+    unpack("bb6213a", tmp_path)
+    store = Store.open(tmp_path / "state", fresh=False)
+    store.append([PromiseRecord(Promise(9, None))])
+    assert store.path.read_bytes().startswith(b"mdcjrnl2 ")
+    old = store.memory.entries[CLUSTER_KEY].entry
+    new = replace(old, stamp=old.stamp.next(9), state=replace(old.state, level=3))
+    store.append([EntryRecord(new, old.stamp)])
+    store.close()
+    assert store.path.read_bytes().startswith(b"mdcjrnl3 ")
+    again = Store.open(tmp_path / "state", fresh=False)
+    again.close()
+    assert again.memory == store.memory
+    assert len(again.memory.entries) == 2
+
+
+def test_an_empty_file_has_the_timing_digest_of_the_first_release():
+    expected = "acab7ecde36f7f0b52444b6e02a553b0e55fc760d7dfe2145e80afc45dba3cb6"
+    assert digest(parse_settings("").level_2_timing) == expected
+
+
+def test_timings_that_fit_only_the_old_defaults_stay_valid():
+    timing = parse_settings("[timing]\nevict_ms = 1200\n").timing
+    assert (timing.evict_ms, timing.io_lease_ms) == (1200, 700)
+
+
+def test_a_newer_identity_and_newer_notes_are_refused(tmp_path):
+    (tmp_path / "node").write_text("mdcluster-node 2 something new\n")
+    with StateLock.acquire(tmp_path) as lock, pytest.raises(IdentityError, match="has format 2"):
+        load_or_create(lock)
+    assert (tmp_path / "node").read_text() == "mdcluster-node 2 something new\n"
+    (tmp_path / "notes").write_text('{"format": 2}')
+    with pytest.raises(DriverError, match="newer version"):
+        read_notes(tmp_path / "notes")
+
+
+@pytest.mark.parametrize("module", [cluster_area, rings])
+async def test_newer_metadata_on_a_member_is_not_overwritten(module, tmp_path, monkeypatch):
+    paths = [kit.image(tmp_path, name) for name in "ab"]
+    host = kit.Host(tmp_path)
+    with monkeypatch.context() as later_release:
+        later_release.setattr(module, "VERSION", 2)
+        state = await host.create(kit.creation(*paths))
+    before = [Path(path).read_bytes() for path in paths]
+    host.gate.open(2, 1000)
+    written, failed = await host.members.write_superblocks(kit.entry(state, term=2))
+    assert not written
+    assert ["upgrade mdcluster" in why for _, why in failed] == [True, True]
+    assert [Path(path).read_bytes() for path in paths] == before
