@@ -41,7 +41,7 @@ from mdcluster.control.verbs import (
     Verb,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.tools import mdadmconf
+from mdcluster.tools.assembly import Assembly
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import NODE_ACTIONS, Command, Step
 from mdcluster.tools.cli.options import Mode
@@ -128,12 +128,11 @@ class Changer:
         command = self._command
         if not command.has("scan"):
             self._check_device()
-            self._start(command.array, command.places)
-            return 0
+        assembly = Assembly(command, self._client, self._output)
         code = 0
-        for name in self._to_assemble():
+        for name in assembly.names():
             try:
-                self._start(name, ())
+                self._start(*assembly.resolve(name))
             except RefusedError as error:
                 self._refused(error, array=name)
                 code = 1
@@ -143,6 +142,8 @@ class Changer:
         array = self._command.array
         if self._command.steps:
             self._members(array)
+            if self._command.has("test") and not self.results:
+                return 2
         if self._command.has("run"):
             self._start(array, (), run=True)
         for word in ("readonly", "readwrite"):
@@ -154,6 +155,7 @@ class Changer:
 
     def grow(self) -> int:
         """mdadm's words (Grow.c); a size is told as the array has it in the end."""
+        self._check_level()
         if self._command.has("bitmap"):
             name = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail).name
             raise RefusedError(Verb.GROW, f"bitmap already present on {device_of(name)}")
@@ -399,6 +401,13 @@ class Changer:
             if name != wanted:
                 raise values.UsageError(f"this node is of cluster {name}, not of {wanted}", 1)
 
+    def _check_level(self) -> None:
+        if wanted := self._command.given.get("level"):
+            array = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail)
+            if array.level != values.level(wanted):
+                text = f"{device_of(array.name)} is raid{array.level}; its level cannot be changed"
+                raise values.UsageError(text, 1)
+
     def _check_device(self) -> None:
         """Where --name chooses the array its device is the one that it has in the cluster."""
         wanted, device = self._command.given.get("name"), self._command.array
@@ -416,30 +425,6 @@ class Changer:
     def _arrays(self) -> tuple[ArrayBrief, ...]:
         return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
 
-    def _to_assemble(self) -> list[str]:
-        """Names for --assemble --scan: those given, or all that are not meant to run yet."""
-        if self._command.steps:
-            return list(self._command.devices)
-        given = self._command.given
-        if "uuid" in given:
-            return [values.uuid(given["uuid"])]
-        if "name" in given:
-            return [values.without_host(given["name"])]
-        if "config" in given and given["config"] not in mdadmconf.NO_FILES:
-            return self._configured(given["config"])
-        arrays = self._arrays()
-        if not arrays:
-            raise values.UsageError("No arrays found in the cluster", 1)
-        return [array.name for array in arrays if not array.active]
-
-    def _configured(self, path: str) -> list[str]:
-        """The arrays of the cluster that are not meant to run yet and have an ARRAY line."""
-        lines = mdadmconf.read_arrays(path)
-        found = [array for array in self._arrays() if any(_names(one, array) for one in lines)]
-        if not found:
-            raise values.UsageError(f"No arrays of the cluster found in config file {path}", 1)
-        return [array.name for array in found if not array.active]
-
 
 _MODES: Final = {
     Mode.CREATE: Changer.create,
@@ -448,21 +433,6 @@ _MODES: Final = {
     Mode.GROW: Changer.grow,
     Mode.MISC: Changer.misc,
 }
-
-
-def _names(line: mdadmconf.ArrayLine, array: ArrayBrief) -> bool:
-    """Whether an ARRAY line is about an array: all that it says must match."""
-    said = []
-    with suppress(values.UsageError):
-        if line.uuid:
-            said.append(values.uuid(line.uuid) == array.uuid)
-        if line.name:
-            name = values.without_host(line.name)
-            said.append(name in (array.name, values.without_host(array.set_name)))
-        if not said and line.device:
-            said.append(values.array_name(line.device) == array.name)
-        return bool(said) and all(said)
-    return False
 
 
 def proposal() -> str:

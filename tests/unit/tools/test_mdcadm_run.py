@@ -358,7 +358,7 @@ def test_a_refusal_names_what_it_is_about_as_success_does(
     verbs = ("transfer", "adopt", "release", "erase", "reload")
     with FakeDaemon(path, answers(GOOD | dict.fromkeys(verbs, no))):
         (result,) = json.loads(run(f"{line} --json")[1])["results"]
-    told = {key: result[key] for key in result if key not in ("action", "state", "text")}
+    told = {key: result[key] for key in result if key not in ("action", "state", "text", "code")}
     assert (result["state"], told) == ("refused", subject)
 
 

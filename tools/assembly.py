@@ -1,0 +1,134 @@
+"""Which arrays and members ``--assemble`` means, by its command line and mdadm.conf."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from glob import iglob
+from itertools import islice
+
+from mdcluster.control.arrays import ArrayBrief, ArrayList
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.tools import mdadmconf
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.mdadmconf import ArrayLine
+from mdcluster.tools.output import Output, device_of
+
+
+class Assembly:
+    """A file given with --config is binding, as in mdadm. The default mdadm.conf need not list the
+    cluster's arrays, and its DEVICE lines may hide their members from mdadm on purpose."""
+
+    def __init__(self, command: Command, client: Client, output: Output) -> None:
+        self._command = command
+        self._client = client
+        self._output = output
+        self._config = command.given.get("config")
+        self._binding = self._config not in (None, *mdadmconf.NO_FILES)
+
+    @cached_property
+    def _arrays(self) -> Sequence[ArrayBrief]:
+        return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+
+    @cached_property
+    def _lines(self) -> list[ArrayLine]:
+        return mdadmconf.read_arrays(self._config)
+
+    def names(self) -> list[str]:
+        """The arrays named; for a bare --scan, the stopped ones."""
+        command, given = self._command, self._command.given
+        if not command.has("scan"):
+            return [command.array]
+        if command.steps:
+            return list(command.devices)
+        if "uuid" in given:
+            return [values.uuid(given["uuid"])]
+        if "name" in given:
+            return [values.without_host(given["name"])]
+        found, none = self._arrays, "No arrays found in the cluster"
+        if self._binding:
+            found = [a for a in found if any(_identifies(line, a) for line in self._lines)]
+            none = f"No arrays of the cluster found in config file {self._config}"
+        if not found:
+            raise values.UsageError(none, 1)
+        return [array.name for array in found if not array.active]
+
+    def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
+        """The array's name in the cluster, and the only members it may use (empty: any)."""
+        command = self._command
+        if command.array and command.steps:
+            return name, command.places
+        if (command.array or command.steps) and not (command.has("uuid") or command.has("name")):
+            return self._by_device(name)
+        for array in self._arrays if self._binding else ():
+            if name in (array.name, array.uuid, values.without_host(array.set_name)):
+                line = next((line for line in self._lines if _identifies(line, array)), None)
+                return name, self._members(array, line)
+        return name, ()
+
+    def _by_device(self, name: str) -> tuple[str, tuple[str, ...]]:
+        device, file = device_of(name), self._config or "mdadm.conf"
+        line = next((line for line in self._lines if line.is_for(name)), None)
+        if line is None:
+            if self._binding:
+                raise _refused(f"{device} not identified in config file {file}; add an ARRAY line")
+            return name, ()
+        found = [array for array in self._arrays if _identifies(line, array)]
+        if len(found) != 1:
+            raise _refused(
+                f"the ARRAY line for {device} in {file} matches {len(found) or 'no'} arrays of the "
+                "cluster; compare it with mdcadm --examine --scan"
+            )
+        array = found[0]
+        if array.name != name:
+            text = f"{line.device} in {file} is {device_of(array.name)} in the cluster"
+            if any(other.name == name for other in self._arrays):
+                raise _refused(f"{text}, and {device} is another array; correct the ARRAY line")
+            self._output.error(f"{text}; use that name from here on")
+        return array.name, self._members(array, line)
+
+    def _members(self, array: ArrayBrief, line: ArrayLine | None) -> tuple[str, ...]:
+        limits = [line.devices] if line and line.devices else []
+        words = mdadmconf.device_words(self._config) if self._binding else []
+        if words and "partitions" not in words:
+            limits.append(tuple(words))
+        if not limits:
+            return ()
+        paths = set.intersection(*(_members_among(patterns, array) for patterns in limits))
+        if not paths:
+            raise _refused(
+                f"no member of {device_of(array.name)} is among the devices that "
+                f"{self._config or 'mdadm.conf'} allows; check DEVICE and devices="
+            )
+        return tuple(sorted(paths))
+
+
+def _refused(text: str) -> RefusedError:
+    return RefusedError(Verb.ASSEMBLE, text)
+
+
+def _identifies(line: ArrayLine, array: ArrayBrief) -> bool:
+    if not (line.uuid or line.name):
+        if line.devices:
+            return bool(_members_among(line.devices, array))
+        return line.is_for(array.name)
+    names = ("", array.name, values.without_host(array.set_name))
+    with suppress(values.UsageError):
+        uuid = values.uuid(line.uuid) if line.uuid else array.uuid
+        return uuid == array.uuid and values.without_host(line.name) in names
+    return False
+
+
+def _members_among(patterns: Iterable[str], array: ArrayBrief) -> set[str]:
+    from mdcluster.metadata.scan import MAX_DEVICES, read_member  # noqa: PLC0415  slow to import
+
+    found = set()
+    for path in islice((path for pattern in patterns for path in iglob(pattern)), MAX_DEVICES):
+        superblock = read_member(path, with_rings=False).superblock
+        if superblock is not None and str(superblock.set_uuid) == array.uuid:
+            found.add(os.path.realpath(path))
+    return found
