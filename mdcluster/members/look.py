@@ -20,6 +20,7 @@ from mdcluster.members.nonceblock import (
     read_nonce,
     was_used_since,
 )
+from mdcluster.members.signatures import contents
 from mdcluster.metadata.cluster_area import Header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import (
@@ -35,26 +36,6 @@ Identity = tuple[int, int]
 """What a path leads to: (device, inode) of a file, (0, device number) of a block device."""
 
 _GLOB = re.compile(r"[*?\[]")
-_SIGNATURES: tuple[tuple[str, int, bytes], ...] = (
-    ("an xfs file system", 0, b"XFSB"),
-    ("a LUKS volume", 0, b"LUKS\xba\xbe"),
-    ("a Ceph OSD", 0, b"bluestore block device"),
-    ("an Oracle ASM disk", 32, b"ORCLDISK"),
-    ("an LVM physical volume", 512, b"LABELONE"),
-    ("a partition table (GPT)", 512, b"EFI PART"),
-    ("an f2fs file system", 1024, b"\x10\x20\xf5\xf2"),
-    ("an ext2fs file system", 1080, b"\x53\xef"),
-    ("swap space", 4086, b"SWAPSPACE2"),
-    ("a bcache or bcachefs device", 4120, b"\xc6\x85\x73\xf6"),
-    ("a ZFS device", 16404, b"\0\0\0\x07version"),
-    *(("an ocfs2 file system", at, b"OCFSV2") for at in (1024, 2048, 4096, 8192)),
-    ("a gfs2 file system", 65536, b"\x01\x16\x19\x70"),
-    ("a btrfs file system", 65600, b"_BHRfS_M"),
-    ("a partition table or boot sector", 510, b"\x55\xaa"),
-)
-"""Source: util-linux libblkid/src/superblocks; the last one as in util.c of mdadm. What several
-hosts share matters most: one that uses it need not be a node, which would say that it is busy."""
-_SIGNATURES_BYTES = 68 * 1024
 _DAMAGED = "damaged md metadata"
 
 
@@ -160,8 +141,11 @@ def identity_of(path: str) -> Identity:
     raise MembersError(f"{path}: is neither a block device nor a regular file")
 
 
-def look(path: str) -> Look:
-    """Read a device. Raises nothing: what is wrong is in the result."""
+def look(path: str, *, probe: bool = True) -> Look:
+    """Read a device. Raises nothing: what is wrong is in the result.
+
+    probe: fill in `foreign`, which takes dozens of reads; a scan for members does not need it.
+    """
     try:
         identity = identity_of(path)
         member = read_member(path, with_rings=False)
@@ -169,7 +153,7 @@ def look(path: str) -> Look:
         with DeviceReader(path) as device:
             nonce = read_nonce(device, member.superblock)
             used_since = was_used_since(device, nonce)
-            foreign = "" if in_md or member.superblock is not None else _foreign(device)
+            foreign = contents(device) if probe and not in_md and member.superblock is None else ""
             block_bytes = device.block_bytes
     except MembersError as error:
         return Look(path, problem=str(error))
@@ -187,13 +171,6 @@ def look(path: str) -> Look:
         foreign,
         block_bytes=block_bytes,
     )
-
-
-def _foreign(device: DeviceReader) -> str:
-    """Another use that a device seems to have which is in no array ('' if none)."""
-    head = device.read(0, min(device.size_bytes, _SIGNATURES_BYTES))
-    found = (what for what, at, mark in _SIGNATURES if head[at : at + len(mark)] == mark)
-    return next(found, "")
 
 
 def _of_md(problems: Sequence[MetadataError]) -> str:

@@ -137,17 +137,18 @@ class Registry:
         except (OSError, AccessLateError) as error:
             log.warning("where members are is not kept: %s", error)
 
-    async def look(self, path: str) -> Look:
+    async def look(self, path: str, *, probe: bool = True) -> Look:
         """Read one device. Raises nothing."""
         async with self._looking:
             try:
-                return await self._workers.run(path, self._deadline_ms, lambda: look(path))
+                read = partial(look, path, probe=probe)
+                return await self._workers.run(path, self._deadline_ms, read)
             except AccessLateError as error:
                 return Look(path, problem=str(error))
 
-    async def look_all(self, paths: Iterable[str]) -> tuple[Look, ...]:
+    async def look_all(self, paths: Iterable[str], *, probe: bool = True) -> tuple[Look, ...]:
         """Several devices at the same time, in the order given."""
-        return tuple(await asyncio.gather(*(self.look(path) for path in paths)))
+        return tuple(await asyncio.gather(*(self.look(path, probe=probe) for path in paths)))
 
     async def scan(self, hints: Iterable[str] = ()) -> tuple[Look, ...]:
         """Look at everything now; what was seen is remembered. Scans come one after the other."""
@@ -159,7 +160,7 @@ class Registry:
                 )
             except AccessLateError:
                 paths = tuple(dict.fromkeys(named))  # a hanging directory hides no known device
-            looks = await self.look_all(paths)
+            looks = await self.look_all(paths, probe=False)
             self._scanned_at_ms = _now_ms()
             self._learn(looks)
             return looks

@@ -57,7 +57,7 @@ def test_what_stands_on_a_device_is_told(tmp_path: Path) -> None:
         assert look(shared).foreign == what
     with open(plain, "r+b") as file:
         file.write(bytes(510) + b"\x55\xaa")
-    assert look(plain).foreign == "a partition table or boot sector"
+    assert look(plain).foreign == "a partition table (dos)"
     with open(plain, "r+b") as file:
         file.write((0xA92B4EFC).to_bytes(4, "little"))
     assert "1.1" in look(plain).in_md
@@ -169,7 +169,7 @@ async def test_what_is_not_there_is_not_looked_for_all_the_time(
     places = registry(str(tmp_path))
     looked: list[str] = []
 
-    def count(path: str) -> Look:
+    def count(path: str, **_: bool) -> Look:
         looked.append(path)
         return look(path)
 

@@ -1,0 +1,107 @@
+"""Detect other data on a disk before it is overwritten: libblkid, plus what it misses. Blocking.
+
+The library is called directly because blkid(8) and wipefs(8) report a failed probe as "nothing".
+"""
+
+import ctypes
+import os
+from contextlib import ExitStack
+from functools import cache
+from typing import Final
+
+from mdcluster.metadata.device import DeviceReader
+
+LIBRARY = "libblkid.so.1"
+_SUBLKS_TYPE, _SUBLKS_USAGE, _SUBLKS_BADCSUM = 1 << 5, 1 << 7, 1 << 10
+_PARTS_FORCE_GPT: Final = 1 << 1
+_FOUND_MAX: Final = 16
+
+_NAMES: Final = {
+    "LVM2_member": "an LVM physical volume",
+    "crypto_LUKS": "a LUKS volume",
+    "VMFS_volume_member": "a VMFS volume",
+    "drbd": "DRBD metadata",
+    "isw_raid_member": "IMSM RAID metadata",
+    "ddf_raid_member": "DDF RAID metadata",
+    "ceph_bluestore": "a Ceph OSD",
+    "oracleasm": "an Oracle ASM disk",
+    "bcache": "a bcache or bcachefs device",
+    "ocfs2": "an ocfs2 file system",
+    "swap": "swap space",
+    **dict.fromkeys(("ext2", "ext3", "ext4"), "an ext2fs file system"),  # as mdadm calls them
+}
+_MAGICS: Final = (
+    # Unknown to libblkid.
+    ("an SBD header", 0, b"SBD_SBD_"),
+    # libblkid ignores these when other fields are damaged, though they may still be repaired.
+    ("an xfs file system", 0, b"XFSB"),
+    ("an LVM physical volume", 512, b"LABELONE"),
+    ("a partition table (GPT)", 512, b"EFI PART"),
+    ("an ext2fs file system", 1080, b"\x53\xef"),
+    ("swap space", 4086, b"SWAPSPACE2"),
+    ("a bcache or bcachefs device", 4120, b"\xc6\x85\x73\xf6"),
+    ("a ZFS device", 16404, b"\0\0\0\x07version"),
+    ("a jfs file system", 32768, b"JFS1"),
+    *(("an ocfs2 file system", at, b"OCFSV2") for at in (1024, 2048, 4096, 8192)),
+    ("a gfs2 file system", 65536, b"\x01\x16\x19\x70"),
+    ("a partition table or boot sector", 510, b"\x55\xaa"),
+)
+_MAGICS_BYTES: Final = 68 * 1024
+
+
+def contents(device: DeviceReader) -> str:
+    """Words to follow "appears to contain"; '' only if the probe succeeded and found nothing."""
+    head = device.read(0, min(device.size_bytes, _MAGICS_BYTES))
+    own = next((what for what, at, magic in _MAGICS if head.startswith(magic, at)), "")
+    try:
+        return " and ".join(probe(device.path).values()) or own
+    except OSError as error:
+        return own or f"unknown data (the signature check failed: {error.strerror or error})"
+
+
+def probe(path: str) -> dict[str, str]:
+    """libblkid's type of each signature found, with words for people. Raises OSError."""
+    blkid = _load(LIBRARY)
+    with ExitStack() as stack:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+        stack.callback(os.close, fd)
+        # libblkid reads through the page cache, and another host may have written since.
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        handle = ctypes.c_void_p(blkid.blkid_new_probe())
+        stack.callback(blkid.blkid_free_probe, handle)
+        whole = ctypes.c_int64(0)
+        _check(blkid.blkid_probe_set_device(handle, fd, whole, whole) if handle else -1)
+        flags = _SUBLKS_TYPE | _SUBLKS_USAGE | _SUBLKS_BADCSUM
+        blkid.blkid_probe_set_superblocks_flags(handle, flags)
+        blkid.blkid_probe_enable_partitions(handle, 1)
+        blkid.blkid_probe_set_partitions_flags(handle, _PARTS_FORCE_GPT)
+
+        def value(name: bytes) -> str:
+            data = ctypes.c_char_p()
+            blkid.blkid_probe_lookup_value(handle, name, ctypes.byref(data), None)
+            return (data.value or b"").decode(errors="replace")
+
+        found = {}
+        for _ in range(_FOUND_MAX):
+            if _check(blkid.blkid_do_probe(handle)):
+                break
+            if table := value(b"PTTYPE"):
+                found[table] = f"a partition table ({table})"
+            elif kind := value(b"TYPE"):
+                noun = "a file system" if value(b"USAGE") == "filesystem" else "a signature"
+                found[kind] = _NAMES.get(kind, f"{noun} of type {kind}")
+        return found
+
+
+def _check(result: int) -> int:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number) if number else "libblkid gave no reason")
+    return result
+
+
+@cache
+def _load(name: str) -> ctypes.CDLL:
+    blkid = ctypes.CDLL(name, use_errno=True)
+    blkid.blkid_new_probe.restype = ctypes.c_void_p
+    return blkid
