@@ -14,6 +14,15 @@ def printable(text: str) -> str:
     )
 
 
+def shell_value(text: str) -> str:
+    """The value of a KEY=value line that is safe to `eval`. Unlike shlex.quote, it leaves letters
+    beyond ASCII unquoted, so that ordinary values are byte for byte those of mdadm."""
+    text = printable(text)
+    if all(char.isalnum() or char in "@%+=:,./-_" for char in text):
+        return text
+    return "'" + text.replace("'", "'\\''") + "'"
+
+
 def utc(time_s: float) -> str:
     """``2026-01-31T12:00:00.000Z``, of seconds since the epoch."""
     whole = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time_s))

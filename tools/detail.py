@@ -20,7 +20,7 @@ from mdcluster.control.arrays import (
     SyncState,
     SyncWord,
 )
-from mdcluster.texts import human_size, printable
+from mdcluster.texts import human_size, printable, shell_value
 from mdcluster.tools.output import device_of, duration
 
 _DOING: Final = {
@@ -268,8 +268,8 @@ def export_text(array: ArrayDetail) -> str:
         f"MD_DEVICES={array.raid_disks}",
         "MD_METADATA=1.2",
         f"MD_UUID={md_uuid(array.uuid)}",
-        f"MD_DEVNAME={device_of(name).removeprefix('/dev/md/')}",
-        f"MD_NAME={printable(array.set_name or array.name)}",
+        f"MD_DEVNAME={shell_value(device_of(name).removeprefix('/dev/md/'))}",
+        f"MD_NAME={shell_value(array.set_name or array.name)}",
     ]
     keys: set[str] = set()
     for member in array.members:
@@ -280,5 +280,5 @@ def export_text(array: ArrayDetail) -> str:
         keys.add(key)
         lines.append(f"MD_DEVICE_{key}_ROLE={member.role if member.role >= 0 else 'spare'}")
         if member.path:
-            lines.append(f"MD_DEVICE_{key}_DEV={printable(member.path)}")
+            lines.append(f"MD_DEVICE_{key}_DEV={shell_value(member.path)}")
     return "\n".join(lines) + "\n"

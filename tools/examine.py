@@ -20,6 +20,7 @@ from mdcluster.metadata.errors import (
     MetadataError,
     NoSuperblockError,
     TooSmallError,
+    UnsupportedError,
     Where,
 )
 from mdcluster.metadata.superblock import (
@@ -37,6 +38,7 @@ from mdcluster.texts import printable
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.detail import quoted
+from mdcluster.tools.examine_other import by_mdadm, has_raid_metadata
 from mdcluster.tools.output import Output, device_of
 
 
@@ -63,6 +65,34 @@ def run(command: Command, output: Output) -> int:
             raise UsageError("No devices to examine")
         paths = _all_devices(command.given.get("config"))
     members = [scan.read_member(path, with_rings=False) for path in paths]
+    if command.has("json"):
+        return _report(members, command, output)
+    code = 0
+    # ARRAY lines group their members, so one program has to see them all.
+    for batch in [members] if command.brief else [[member] for member in members]:
+        theirs = [member for member in batch if _for_mdadm(member, command)]
+        handed = by_mdadm(command, [member.path for member in batch], output) if theirs else None
+        if handed is None:
+            for member in theirs:
+                output.error(
+                    f"{member.path}: skipped: install mdadm to read metadata other than 1.2"
+                )
+            handed = _report([one for one in batch if one not in theirs], command, output)
+            handed |= bool(theirs) and not command.brief
+        code |= handed
+    return code
+
+
+def _for_mdadm(member: scan.Member, command: Command) -> bool:
+    if command.given.get("metadata", "1.2") not in ("1.2", "1", "default"):
+        return True
+    first = member.problems[0] if member.problems and member.superblock is None else None
+    if isinstance(first, NoSuperblockError):
+        return has_raid_metadata(member.path)
+    return isinstance(first, UnsupportedError)
+
+
+def _report(members: list[scan.Member], command: Command, output: Output) -> int:
     found = [shown(member) for member in members]
     code = 0
     for member, one in zip(members, found, strict=True):

@@ -57,7 +57,7 @@ def hand_over(command: Command, words: list[str], output: Output) -> int:
     elif not wanted(command):
         return 0
     output.out.flush()
-    program, env = _mdadm()
+    program, env = real_mdadm()
     try:
         os.execvpe(program, [program, *words], env)
     except OSError as error:
@@ -68,7 +68,7 @@ def _share(command: Command, theirs: list[Step], output: Output) -> int:
     import subprocess  # noqa: PLC0415
 
     code = 0
-    program, env = _mdadm()
+    program, env = real_mdadm()
     for part in command.only(theirs).parts():
         output.out.flush()
         try:
@@ -79,7 +79,7 @@ def _share(command: Command, theirs: list[Step], output: Output) -> int:
     return code
 
 
-def _mdadm() -> tuple[str, dict[str, str]]:
+def real_mdadm() -> tuple[str, dict[str, str]]:
     """The program and its environment."""
     program = os.environ.get(MDADM_ENV) or "mdadm"
     if os.environ.get(_HANDED_ENV):
@@ -102,11 +102,25 @@ def _theirs(command: Command) -> list[Step]:
         if step.action in _OF_DEVICES:
             if step.device and not could_be_ours(step.device):
                 theirs.append(step)
+        elif step.action in ("examine-bitmap", "examine-badblocks", "query"):
+            if _has_other_metadata(step.device):
+                theirs.append(step)
         elif arrays.get(step.device) and not _among(step.device, known):
             if step.action not in _LOOKING:
                 _refuse_members(_members(arrays[step.device]))
             theirs.append(step)
     return theirs
+
+
+def _has_other_metadata(path: str) -> bool:
+    """Whether it has an md superblock of a version that only mdadm reads."""
+    from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
+    from mdcluster.metadata.scan import read_member  # noqa: PLC0415
+
+    if _is_clusters(_kernel_name(path)):
+        return False  # reading it could wait for suspended writes
+    member = read_member(path, with_rings=False)
+    return not member.superblock and any(isinstance(p, UnsupportedError) for p in member.problems)
 
 
 def wanted(command: Command) -> bool:
@@ -347,7 +361,7 @@ def could_be_ours(path: str) -> str:
 
     if not os.path.exists(path):
         return ""
-    seen = look(path)
+    seen = look(path, probe=False)
     if seen.problem:
         return f"{seen.problem}; it may be the cluster's"
     if seen.superblock is not None and seen.superblock.guarded:

@@ -14,7 +14,7 @@ from typing import Final
 
 from mdcluster.metadata import superblock as sb
 from mdcluster.metadata.superblock import Superblock, md_uuid
-from mdcluster.texts import human_size, human_size_brief, printable
+from mdcluster.texts import human_size, human_size_brief, printable, shell_value
 
 _LEVELS: Final = {
     -1: "linear",
@@ -297,7 +297,9 @@ def export_text(superblock: Superblock) -> str:
         ("MD_DEV_UUID", md_uuid(superblock.device_uuid)),
         ("MD_EVENTS", superblock.events),
     ]
-    return "".join(f"{key}={value}\n" for key, value in pairs if value is not None)
+    return "".join(
+        f"{key}={shell_value(str(value))}\n" for key, value in pairs if value is not None
+    )
 
 
 def as_dict(superblock: Superblock) -> dict[str, object]:

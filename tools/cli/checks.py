@@ -124,7 +124,7 @@ def _check_misc_options(command: Command, action: str) -> None:
             places = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {places}")
     for name, check_value in (("metadata", values.metadata), ("action", values.action)):
-        if command.has(name):
+        if command.has(name) and (action != "examine" or command.has("json")):  # mdadm reads others
             check_value(command.given[name])
 
 

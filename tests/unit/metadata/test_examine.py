@@ -76,7 +76,7 @@ def agree(path: Path, one: Superblock, size_bytes: int) -> None:
     ours = f"{path}:\n" + examine.examine_text(one, size_bytes, HOST)
     assert ours == run_mdadm(path)
     assert " - correct" in ours
-    assert examine.export_text(one) == run_mdadm(path, "--export")
+    assert examine.export_text(one) == run_mdadm(path, "--export").replace("(null)", "'(null)'")
 
 
 def made(level: int, size_bytes: int) -> Superblock:
@@ -151,7 +151,7 @@ def test_agrees_with_mdadm_on_random_arrays(
 def test_a_name_cannot_act_on_the_terminal() -> None:
     one = replace(images.superblock(), set_name="a\x1b[2J\udcff\nMD_UUID=0")
     assert "a\\x1b[2J\\udcff\\nMD_UUID=0\n" in examine.examine_text(one, images.SIZE_BYTES)
-    assert "MD_NAME=a\\x1b[2J\\udcff\n" in examine.export_text(one)
+    assert "MD_NAME='a\\x1b[2J\\udcff'\n" in examine.export_text(one)
     assert printable("Grün 1") == "Grün 1"
 
 

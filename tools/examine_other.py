@@ -1,0 +1,44 @@
+"""``--examine`` of devices without a 1.2 superblock (0.90, 1.0, 1.1, DDF, IMSM): mdadm does it."""
+
+import re
+import subprocess
+from collections.abc import Sequence
+from typing import Final
+
+from mdcluster.members.signatures import probe
+from mdcluster.texts import printable, shell_value
+from mdcluster.tools.cli.command import Command, Step
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.handover import real_mdadm
+from mdcluster.tools.output import Output
+
+_RAID: Final = {"linux_raid_member", "ddf_raid_member", "isw_raid_member"}
+
+
+def has_raid_metadata(path: str) -> bool:
+    """True also if that cannot be ruled out."""
+    try:
+        return not _RAID.isdisjoint(probe(path))
+    except OSError:
+        return True
+
+
+def by_mdadm(command: Command, paths: Sequence[str], output: Output) -> int | None:
+    """Print mdadm's report on these devices. Its exit code; None if it cannot be run."""
+    part = command.only([Step("examine", path) for path in paths])
+    part.given = {name: value for name, value in part.given.items() if name != "socket"}
+    try:
+        program, env = real_mdadm()
+        ran = subprocess.run([program, *part.words()], env=env, capture_output=True, check=False)
+    except (OSError, UsageError):
+        return None
+    export = command.has("export") and not command.brief
+    for raw in ran.stdout.splitlines():
+        line = "\t".join(map(printable, raw.decode(errors="surrogateescape").split("\t")))
+        if not export:
+            output.print(f"{line}\n")
+        elif pair := re.fullmatch(r"(MD_[A-Z_]+)=(.*)", line):
+            output.print(f"{pair[1]}={shell_value(pair[2])}\n")
+    for line in ran.stderr.decode(errors="replace").splitlines():
+        output.error(line.removeprefix("mdadm: "))
+    return ran.returncode if ran.returncode >= 0 else 1
