@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, get_args
 
+from mdcluster.core.features import added
 from mdcluster.core.model import (
     U32,
     ZERO,
@@ -148,6 +149,7 @@ class ProposeReply:
     proposal: str
     state: str
     text: Words
+    code: str = added("", optional=True)  # of a refusal: see reasons.py
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +170,7 @@ class Advice:
     proposal: str
     refusal: Words
     plan: Plan | None
+    code: str = added("", optional=True)  # of a refusal: see reasons.py
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from mdcluster.core.model import (
     NodeId,
     Reconfigure,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.timing import Timing
 from mdcluster.core.waits import Cause, Wait
 
@@ -136,7 +137,8 @@ class Upgrade:
             return ""
         names = ", ".join(self.behind(level))
         step = f"upgrade and start mdclusterd on {names}" if names else "try again in a moment"
-        return f"this needs feature level {level}, and the cluster is at {cluster.level}; {step}"
+        cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
+        return Reason(Code.NEEDS_UPGRADE, cause, step)
 
     def _disagreeing(self) -> list[str]:
         """Names of the nodes that are not known to have this node's timings in their files."""

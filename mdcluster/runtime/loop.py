@@ -47,6 +47,7 @@ from mdcluster.core.events import (
 from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import MESSAGES, Advice, Consult, Message, Propose
 from mdcluster.core.model import ArrayId, ClusterState, Entry, Life, NodeId
+from mdcluster.core.reasons import Code
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import NoWatchdog
 from mdcluster.gate import Gate, boottime_ms
@@ -66,9 +67,7 @@ NEVER_MS = 1 << 62
 
 CODEC = Codec(MESSAGES)
 
-TOO_MUCH = (
-    "these are too many changes at a time: make them in several requests; nothing was changed"
-)
+TOO_MUCH = "too many changes in one request; split it into several; nothing was changed"
 
 AnswerSink = Callable[[Answer], None]
 
@@ -372,7 +371,9 @@ def _encode(message: Message, level: int = LEVEL) -> bytes:
     except WireError:
         if not isinstance(message, Advice) or message.plan is None:
             raise
-        return _codec(level).encode(replace(message, refusal=TOO_MUCH, plan=None))
+        return _codec(level).encode(
+            replace(message, refusal=TOO_MUCH, plan=None, code=Code.LIMIT.value)
+        )
 
 
 def _check_told(event: Asked | Wondered) -> None:

@@ -25,6 +25,7 @@ Rules of this file:
 from collections.abc import Iterable
 from dataclasses import replace
 
+from mdcluster.core import legacy
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.election import Election
 from mdcluster.core.env import Env
@@ -64,6 +65,7 @@ from mdcluster.core.model import (
     ReleaseArray,
     StartArray,
 )
+from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.writer import Writer
@@ -227,11 +229,14 @@ class Commits:
 
     def answer(self, ask: Ask, state: str, text: str) -> None:
         if ask.origin is not None:
+            code = ""
             if state == "refused":
                 self._refused[ask.proposal] = text
                 if len(self._refused) > REFUSED_MAX:
                     del self._refused[next(iter(self._refused))]
-            reply = ProposeReply(self._ledger.term, ask.proposal, state, text)
+                reason = reason_of(text, Code.CONFLICT)
+                text, code = legacy.text_for_peer(reason), reason.code
+            reply = ProposeReply(self._ledger.term, ask.proposal, state, str(text), code)
             self._env.send(ask.origin, reply)
         elif state == "refused":
             self._env.notify("refused", change=type(ask.change).__name__, why=text)
@@ -280,7 +285,9 @@ class Commits:
 
     def round_failed(self, track: Track, state: str, why: str) -> None:
         track.stage = Stage.IDLE
-        self._settle(track, state, why)
+        self._settle(
+            track, state, reason_of(why, Code.PREPARE_FAILED) if state == "refused" else why
+        )
         self.next(track)
 
     def _commit_ask(

@@ -26,6 +26,7 @@ from mdcluster.core.model import (
     Plan,
     StartArray,
 )
+from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.waits import Wait
 
@@ -57,7 +58,8 @@ class Foresight:
 
         def advise(found: Plan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
-            self._env.send(sender.node, Advice(msg.term, msg.proposal, refusal, plan))
+            code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
+            self._env.send(sender.node, Advice(msg.term, msg.proposal, str(refusal), plan, code))
 
         asks = [Ask(msg.proposal, change, msg.force, None) for change in msg.changes]
         first = asks[0].change if asks else None
@@ -84,7 +86,10 @@ class Foresight:
 
         def opened(found: Opened | str) -> None:
             self._opening.discard(asks[0].proposal)
-            to(found if isinstance(found, str) else self._plan(track, asks, found))
+            if isinstance(found, str):
+                to(reason_of(found, Code.PREPARE_FAILED))
+            else:
+                to(self._plan(track, asks, found))
 
         self._preparing.try_open(change, state, asks[0].force, opened)
 
@@ -115,7 +120,8 @@ class Foresight:
         made: list[Change],
         opened: Opened | None,
     ) -> Outlook | str:
-        refusal = self._commits.evaluation.too_early(track, ask.change)
+        early = self._commits.evaluation.too_early(track, ask.change)
+        refusal = early and Reason(Code.BUSY, early)
         state = before if isinstance(before, ArrayState) else None
         kind, asked = self._preparing.need(ask.change, state) or ("", set())
         runners = opened.runners if opened else ()

@@ -43,6 +43,7 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rounds import Done, Kind, Reply, Round, Rounds
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import survives_without
@@ -383,8 +384,8 @@ class Preparing:
             last = not survives_without(state, change.device)
             if fine and (last or self._local_fault == "leave"):
                 reason = "it is the last good member" if last else "policy local_fault = leave"
-                text = f"leave: the other nodes can use {change.device}, and {reason}"
-                self.commits.round_failed(track, "refused", text)
+                text = f"the other nodes can use {change.device}, and {reason}"
+                self.commits.round_failed(track, "refused", Reason(Code.LEAVE_ARRAY, text))
             else:
                 self.commits.round_done(track, ())
 

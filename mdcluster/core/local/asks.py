@@ -130,14 +130,14 @@ class Asks:
         if msg.state == "waiting":
             self._tell(msg.proposal, msg.text)
         elif msg.state == "refused":
-            self._finish(msg.proposal, msg.state, legacy.received("", msg.text))
+            self._finish(msg.proposal, msg.state, legacy.received(msg.code, msg.text))
         else:
             self._finish(msg.proposal, msg.state, msg.text)
 
     def on_advice(self, msg: Advice) -> None:
         if msg.proposal in self.pending:
             state = "refused" if msg.plan is None else "done"
-            text = legacy.received("", msg.refusal) if msg.plan is None else ""
+            text = legacy.received(msg.code, msg.refusal) if msg.plan is None else ""
             self._finish(msg.proposal, state, text, msg.plan)
 
     def _tell(self, proposal: str, text: str) -> None:

@@ -102,4 +102,4 @@ async def test_a_dry_run_of_too_much_is_refused(rig: Rig) -> None:
     rig.runtime.start()
     rig.runtime.feed(ShutdownAsked())
     assert rig.runtime.fault is None
-    assert CODEC.decode(rig.mesh.sent[-1][1]) == Advice(1, "p", TOO_MUCH, None)
+    assert CODEC.decode(rig.mesh.sent[-1][1]) == Advice(1, "p", TOO_MUCH, None, "limit")
