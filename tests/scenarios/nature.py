@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 from mdcluster.core import model as m
-from mdcluster.core.events import FenceAcked, Fenced, MemberFailed
+from mdcluster.core.events import FenceAcked, Fenced, MemberFailed, TimingChanged
+from mdcluster.core.joint_timing import values_of
 from mdcluster.core.timing import Timing
 from tests.scenarios.hosts import Host, life_of
 from tests.scenarios.script import ScenarioError
@@ -199,6 +200,21 @@ class Nature:
     def do_default_timings(self) -> None:
         """The shipped timings instead of the short ones; before all other commands."""
         self.world.timing = Timing()
+
+    def do_timings(self, factor: str, *names: str) -> None:
+        """timings 4 a b: their files now have all timings four times as long, and are reloaded."""
+        values = {k: v * int(factor) for k, v in values_of(self.world.timing) if k.endswith("_ms")}
+        for name in names:
+            self._live(name).event(TimingChanged(replace(self.world.timing, **values)))
+
+    def do_leases(self) -> None:
+        """The feature level and the lease that each node goes by."""
+        for name, host in self.hosts.items():
+            if host.core is not None:
+                level, t = host.core.ledger.cluster.level, host.core.env.timing
+                self._print(
+                    f"{name}: level {level}, stops after {t.lease_usable_ms}, waits {t.sticky_ms}"
+                )
 
     def do_agent(self, name: str, what: str) -> None:
         """agent c works (or fails): there is a fence agent that can switch host c off."""

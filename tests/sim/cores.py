@@ -26,6 +26,7 @@ def node_core(host: Host) -> Node:
         me=host.life,
         name=host.name,
         timing=host.world.timing,
+        configured_timing=host.configured_timing,
         lines=host.lines,
         lines_digest=host.lines_digest,
         seed=host.world.seed * 64 + host.index * 8 + host.starts,

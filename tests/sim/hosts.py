@@ -124,6 +124,7 @@ class Host:
         self.clock_offset_us = 0
         self.outlives = False
         self.starts = 0
+        self.configured_timing = world.timing
         self.up = False
         self.md_up = False
         self.frozen = False
@@ -455,7 +456,7 @@ class Host:
             owner.crash(power=True)
             self.world.after_us(self.world.rng.randrange(100_000, 2_000_000), owner.start_again)
         if self.world.timing.watchdog_ms:
-            said = by_watchdog(self.world.timing, effect, self.clock_ms())
+            said = by_watchdog(self.core.env.timing, effect, self.clock_ms())
             if isinstance(said, Waits):
                 self.event(FenceWaits(life, said.why, heard_ms))
             else:

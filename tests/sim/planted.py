@@ -16,6 +16,7 @@ from mdcluster.core import writer
 from mdcluster.core.effects import Activate, ShutGate, Stopped, ZeroSlot
 from mdcluster.core.election import Election
 from mdcluster.core.events import Fenced, Held, Sampled, SyncReached
+from mdcluster.core.joint_timing import JointTiming
 from mdcluster.core.leader import commits, keeper, resync
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.applied import AppliedBy
@@ -50,7 +51,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import scenes
+from tests.sim import retiming, scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -373,6 +374,11 @@ PLANTED: dict[str, Planted] = {
     "starting_voter_votes_at_once": Planted(
         ((Election, "withheld", property(lambda self: False)),),
         scenes.mix_of(scenes.forgetful_voter),
+        "(1)",
+    ),
+    "joint_timings_use_the_longer_lease": Planted(
+        ((JointTiming, "lease_usable_ms", Timing.lease_usable_ms),),
+        scenes.mix_of(retiming.writer_cut_off_in_change),
         "(1)",
     ),
     "transfer_keeps_gate": Planted(

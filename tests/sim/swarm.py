@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.events import Line, LinesChanged
 from mdcluster.core.timing import Timing
+from tests.sim import retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
@@ -146,6 +147,8 @@ def random_mix(seed: int) -> Mix:
     if late_rng.random() < ROLES and "lost_state" not in faults:
         mix.admin = (*mix.admin, "roles", "roles")
     quirks.stalls = late_rng.random() < 0.5
+    if Random(f"timings {seed}").random() < retiming.SHARE:
+        mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
     return mix
 
 
@@ -286,6 +289,8 @@ class Run:
                 host.thaw()
             if not host.up:
                 world.after_us(self.rng.randrange(1, 500_000), self.boot, host)
+        if "timings" in self.mix.admin:
+            retiming.configure(world.hosts, world.timing)
         self._admit()
 
     def _admit(self) -> None:
@@ -314,6 +319,8 @@ class Run:
         ]
         for uuid in world.workload.arrays:
             waits += self._array_waits(uuid)
+        if "timings" in self.mix.admin:
+            waits += retiming.waits(world)
         return waits
 
     def _array_waits(self, uuid: str) -> list[str]:
@@ -366,6 +373,8 @@ class Run:
         kind = self.rng.choice(self.mix.admin)
         if kind == "reload":
             self._reload_some()
+        elif kind == "timings":
+            retiming.edit_files(self)
         elif kind == "roles":
             self._change_roles()
         else:

@@ -1,0 +1,39 @@
+"""Joint timings are safe beside the old timings and beside the new ones."""
+
+import random
+from itertools import product
+
+from mdcluster.core.joint_timing import joint
+from mdcluster.core.timing import Timing, violations
+
+
+def valid_timing(rng):
+    while True:
+        lease_ms = rng.randrange(300, 3000)
+        election_ms = lease_ms + rng.randrange(500)
+        timing = Timing(
+            heartbeat_ms=lease_ms // 4,
+            lease_ms=lease_ms,
+            election_min_ms=election_ms,
+            election_max_ms=election_ms + 800,
+            io_lease_ms=rng.randrange(1600, 3100),
+            grace_ms=rng.randrange(100, 9000),
+            device_timeout_ms=rng.randrange(11_000, 90_000),
+            watchdog_ms=20_000,
+        )
+        if not violations(timing):
+            return timing
+
+
+def test_whoever_waits_outlasts_whoever_must_stop():
+    rng = random.Random(1)
+    for _ in range(200):
+        sides = valid_timing(rng), valid_timing(rng)
+        for side in sides:
+            for stops, waits in product((side, joint(*sides)), repeat=2):
+                waited_ms = min(waits.sticky_ms, waits.withhold_ms, waits.election_min_ms)
+                assert side.truly_at_most(stops.lease_usable_ms) <= side.truly_at_least(waited_ms)
+                fed_ms = stops.io_lease_usable_ms + stops.grace_ms
+                landed_ms = fed_ms + 3 * side.watchdog_ms + side.device_timeout_ms
+                assert landed_ms < waits.watchdog_fence_ms
+                assert waits.landed_ms >= side.landed_ms
