@@ -50,14 +50,6 @@ exit codes:
   4 address not available     5 control socket not available
   6 state directory is full   7 no such watchdog (yet)
   70 internal fault
-
-example, three daemons on one machine; by lock_dir, the same for all, they know who is dead:
-  printf '127.0.0.1:17946 a\\n127.0.0.1:17947 b\\n127.0.0.1:17948 c\\n' > clusterips
-  for n in a b c; do
-    printf '[paths]\\nstate_dir = "%s"\\nrun_dir = "%s"\\nlock_dir = "%s"\\n' \\
-      "$PWD/$n" "$PWD/$n/run" "$PWD/lock" > $n.toml
-  done
-  mdclusterd --config a.toml --clusterips clusterips --name a   # likewise b and c
 """
 
 
@@ -68,6 +60,9 @@ def parser() -> argparse.ArgumentParser:
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
+    )
+    made.add_argument(
+        "--sandbox", metavar="DIR", help="run a trial cluster of three nodes in DIR; needs no root"
     )
     made.add_argument("--config", metavar="FILE", help=f"settings (default {SETTINGS_FILE})")
     made.add_argument(
@@ -101,10 +96,19 @@ def parser() -> argparse.ArgumentParser:
 
 def main(argv: list[str] | None = None) -> int:
     args = parser().parse_args(argv)
+    if args.sandbox is not None:
+        if not args.sandbox or args != parser().parse_args([f"--sandbox={args.sandbox}"]):
+            parser().error("--sandbox takes a directory and no other option")
+        return _sandbox(args.sandbox)
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
     if args.self_test:
         return _self_test(json=args.json)
+    return _node(args)
+
+
+def _node(args: argparse.Namespace) -> int:
+    """Everything that needs this node's configuration."""
     read_settings = partial(
         load_settings, args.config or SETTINGS_FILE, required=args.config is not None
     )
@@ -139,7 +143,8 @@ def main(argv: list[str] | None = None) -> int:
 
 def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
     """Tell what the files come to; the exit code is the one that the daemon would end with."""
-    print("\n".join([f"this node: {me.name}", *proof(settings.timing), *described(settings)]))
+    print("\n".join([f"this node: {me.name}", "nodes:", *_node_rows(file)]))
+    print("\n".join([*proof(settings.timing), *described(settings)]))
     warnings, errors = asyncio.run(_addresses(file, me))
     warnings += plain_text_warnings(file)
     try:
@@ -155,6 +160,17 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
         print(f"mdclusterd: warning: {text}", file=sys.stderr)
     codes = [_fail(error) for error in errors]
     return codes[0] if codes else 0
+
+
+def _node_rows(file: ClusterFile) -> list[str]:
+    """The nodes as parsed, with the defaults spelled out."""
+    width = max(len(node.name) for node in file.nodes)
+    rows = []
+    for node in file.nodes:
+        role = "spectator" if node.spectator else f"voter, priority {node.priority}"
+        links = ", ".join(f"{address.host} port {address.port}" for address in node.addresses)
+        rows.append(f"  {node.name:{width}}  {role:20}  {links}")
+    return rows
 
 
 async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[MdclusterError]]:
@@ -199,6 +215,16 @@ async def _serve(service: "Service") -> int:
     if fault is None:
         return 0
     return _code(fault)
+
+
+def _sandbox(directory: str) -> int:
+    from mdcluster.daemon.sandbox import run_sandbox  # noqa: PLC0415
+
+    try:
+        run_sandbox(directory)
+    except MdclusterError as error:
+        return _fail(error)
+    return 0
 
 
 def _self_test(*, json: bool) -> int:

@@ -153,6 +153,7 @@ class ArrayDetail(NamedTuple):
     mismatched_sectors: int = 0
     readonly: bool = False
     paused_s: int = 0
+    nbd_uri: str = ""  # of an embedded array that runs on this node
 
 
 class MdstatArray(NamedTuple):
@@ -198,3 +199,4 @@ class Started(NamedTuple):
     raid_disks: int = 0
     spare_disks: int = 0
     rebuilding_disks: int = 0
+    nbd_uri: str = ""  # as in ArrayDetail

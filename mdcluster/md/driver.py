@@ -76,6 +76,7 @@ class ArrayStatus:
     shown_sectors: int  # of which applications see this much
     shut: bool = False  # read-only for applications (`set_read_only`)
     device: str = ""  # the kernel's name of it, if it has one
+    nbd_socket: str = ""  # where an embedded array is served
 
     @property
     def clean(self) -> bool:

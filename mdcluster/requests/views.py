@@ -8,6 +8,7 @@ import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from urllib.parse import quote
 
 from mdcluster.control.arrays import (
     ArrayBrief,
@@ -308,7 +309,14 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         mismatched_sectors=state.mismatched_sectors,
         readonly=state.readonly,
         paused_s=state.paused_s,
+        nbd_uri=_nbd_uri(state, here.statuses.get(state.uuid)),
     )
+
+
+def _nbd_uri(state: ArrayState, local: ArrayStatus | None) -> str:
+    if local is None or not local.nbd_socket:
+        return ""
+    return f"nbd+unix:///{quote(state.name)}?socket={quote(local.nbd_socket)}"
 
 
 def mdstat(view: NodeView, here: Here, speeds: Speeds) -> MdstatData:
@@ -336,7 +344,7 @@ def mdstat(view: NodeView, here: Here, speeds: Speeds) -> MdstatData:
     )
 
 
-def started(view: NodeView, state: ArrayState) -> Started:
+def started(view: NodeView, state: ArrayState, local: ArrayStatus | None = None) -> Started:
     """What became of `create` or `assemble`."""
     names = names_of(view)
     return Started(
@@ -346,6 +354,7 @@ def started(view: NodeView, state: ArrayState) -> Started:
         state.raid_disks,
         sum(m.state is MemberState.SPARE for m in state.members),
         sum(m.state is MemberState.RECOVERING for m in state.members),
+        _nbd_uri(state, local),
     )
 
 

@@ -8,12 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.config.clusterips import load_cluster_file
-from mdcluster.config.settings import load_settings
 from mdcluster.daemon import host
 from mdcluster.daemon import main as command
 from mdcluster.daemon.errors import EXIT_FAULT
-from mdcluster.daemon.main import main, parser
+from mdcluster.daemon.main import main
 from mdcluster.daemon.service import Service
 
 
@@ -34,13 +32,16 @@ def check(folder: Path, clusterips: str, settings: str = "") -> int:
     return code
 
 
-def test_the_daemons_of_the_example_know_who_is_dead(tmp_path: Path) -> None:
-    script = parser().epilog.partition("example,")[2].partition("\n")[2].partition("mdclusterd")[0]
-    subprocess.run(["sh", "-e", "-c", script], cwd=tmp_path, timeout=30, check=True)
-    assert len(load_cluster_file(tmp_path / "clusterips").voters) == 3
-    found = [load_settings(tmp_path / f"{name}.toml", required=True).paths for name in "abc"]
-    assert len({paths.state_dir for paths in found}) == len({paths.nbd_dir for paths in found}) == 3
-    assert len({paths.lock_dir for paths in found}) == 1
+def test_check_lists_the_nodes_as_parsed(tmp_path, capsys):
+    lines = "127.0.0.1:7001 a priority=7\n127.0.0.2\n127.0.0.3,[::1]:7003 c spectator\n"
+    assert check(tmp_path, lines) == 0
+    assert capsys.readouterr().out.splitlines()[:5] == [
+        "this node: a",
+        "nodes:",
+        "  a          voter, priority 7     127.0.0.1 port 7001",
+        "  127.0.0.2  voter, priority 100   127.0.0.2 port 17946",
+        "  c          spectator             127.0.0.3 port 17946, ::1 port 7003",
+    ]
 
 
 def test_two_voters_are_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -413,6 +413,7 @@ class EmbeddedDriver:
             size_sectors=target.geometry.size_sectors,
             shown_sectors=target.shown_sectors,
             shut=target.shut,
+            nbd_socket=str(running.socket),
         )
 
     def arrays(self) -> tuple[ArrayId, ...]:
