@@ -290,7 +290,7 @@ class Election:
         if self.broken:
             return self.broken
         if not may_vote(self._ledger.cluster, candidate, self._env.names.get(candidate)):
-            return "the candidate has no vote in the voter set known here"
+            return "the candidate is not a voter, as far as this node knows"
         if not self._ledger.formed and lines_digest != self.lines_digest:
             return "clusterips differs between the two nodes, and no cluster is formed yet"
         if self.withheld:
@@ -472,7 +472,7 @@ class Election:
     def on_lease_timer(self) -> None:
         """Check-quorum: a writer without a lease is none."""
         if self.is_writer and not self.has_lease:
-            self.stand_down("its lease ran out without a quorum")
+            self.stand_down("its lease expired without a quorum")
 
     # --- transfer ------------------------------------------------------------------------
 
@@ -485,7 +485,7 @@ class Election:
         """Name the successor and follow. Everything gated has ended."""
         target = self.handing_over
         if target is None:
-            raise AssertionError("no transfer was begun")
+            raise AssertionError("no transfer was started")
         self._env.send(target, Transfer(self._ledger.term, target))
         self.stand_down(f"handed over to {self._env.name_of(target)}")
         self.heard_ms = None  # its own promise to itself ended with its gate

@@ -56,7 +56,10 @@ class Ledger:
         if term < self.term or (
             term == self.term and self.promise.voted_for not in (None, voted_for)
         ):
-            raise AssertionError(f"promise would go back: {self.promise} -> {term}, {voted_for}")
+            raise AssertionError(
+                f"the persisted term and vote would go backwards: {self.promise} -> {term}, "
+                f"{voted_for}"
+            )
         self.promise = Promise(term, voted_for)
         self._env.emit(PersistPromise(self.promise))
 

@@ -34,7 +34,7 @@ CLOSED_MS = 1_000
 carries nothing any more is given up after three times as long (mesh/options.py, path_ms)."""
 ASKS_MAX = 64
 FENCED_MAX = 256
-WRITABLE = "it can be written again"
+WRITABLE = "the state directory is writable again"
 
 
 class Peer:
@@ -378,7 +378,7 @@ class Membership:
         """An administrator says this life is dead: believed only of one that is silent."""
         heard = self.lives.get(life.node) == life and self.alive(life.node)
         if life in self.fencing and not heard:
-            self._end(life, "vouched for by an administrator")
+            self._end(life, "confirmed by an administrator")
 
     def trouble_of(self, node: NodeId) -> str:
         """Why a node that the writer hears stores nothing ('' if it does)."""
@@ -396,7 +396,10 @@ class Membership:
         for life, how in sorted(self.fenced.items()):
             if life.node in self.up and self.lives[life.node] == life:
                 name = self._env.name_of(life.node)
-                text = f"{name}: answers, but counts as dead ({how}): its writes are held"
+                text = (
+                    f"{name}: is responding but was declared fenced ({how}); its writes are "
+                    "suspended"
+                )
                 out.append(Wait(life.node, Cause.LEASE, text, (name,), ends))
         return out
 

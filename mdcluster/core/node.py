@@ -483,7 +483,7 @@ class Node:
         if not ev.hung:
             self.holds.on_held(ev)
             return
-        why = f"md of {self.env.name} hangs ({ev.problem}): restart this host"
+        why = f"md on {self.env.name} is hung ({ev.problem}); restart this host"
         self.membership.hung = self.election.broken = why
         self.env.notify("md_hangs", array=ev.array, why=why)
         if self.election.is_writer:
@@ -554,7 +554,7 @@ class Node:
 
     def on_persist_failed(self, ev: PersistFailed) -> None:
         """Without memory there is no promise: no vote, no acknowledgement, no writer here."""
-        why = f"the state directory of {self.env.name} refuses: {ev.why}"
+        why = f"cannot write the state directory of {self.env.name}: {ev.why}"
         self.election.broken = self.membership.trouble = why
         self.env.notify("state_directory_failed", why=ev.why)
         if self.election.is_writer:

@@ -226,7 +226,7 @@ class Rounds:
         """Its connection has closed: what it alone would join, it can join when it is back."""
         for round_ in list(self.rounds.values()):
             if round_.kind is Kind.OPEN and {life.node for life in round_.waits_for} == {node}:
-                self._end(round_, f"node {self._env.name_of(node)} has gone")
+                self._end(round_, f"node {self._env.name_of(node)} disconnected")
 
     def on_timer(self, op: int) -> None:
         """Ask again, with backoff; at the deadline what is not complete is abandoned."""
@@ -238,7 +238,7 @@ class Rounds:
             names = (
                 ", ".join(self._env.name_of(x.node) for x in missing) or "the writer's own disks"
             )
-            self._end(round_, f"no answer in time from {names}")
+            self._end(round_, f"timed out waiting for {names}")
             return
         if round_.message is not None:
             for life in missing:
@@ -272,7 +272,7 @@ class Rounds:
         """A failure is to be committed: a node that wants to join this array can wait."""
         for round_ in list(self.rounds.values()):
             if round_.array == array and round_.kind is Kind.OPEN:
-                self._end(round_, "a failure went first")
+                self._end(round_, "interrupted by a member failure")
 
     def _note_over(self, op: int) -> None:
         self._abandoned[op] = None

@@ -221,8 +221,8 @@ def _round_deadline(field: str, what: str) -> Rule:
         lambda t: t.outlast(t.evict_ms),
         field,
         lambda t: int(getattr(t, field)),
-        f"{what} waits for every listed node; were it abandoned before a silent node is evicted, "
-        "each retry would meet the same silence.",
+        f"{what} waits for every node that runs the array. If it timed out before a silent node "
+        "is evicted, every retry would time out too.",
         raises=(field,),
         lowers=("evict_ms",),
     )
@@ -230,115 +230,116 @@ def _round_deadline(field: str, what: str) -> Rule:
 
 RULES: tuple[Rule, ...] = (
     Rule(
-        "one gate",
+        "single writer",
         "longest true time of lease_usable_ms",
         lambda t: t.truly_at_most(t.lease_usable_ms),
         "shortest true time of sticky_ms",
         lambda t: t.truly_at_least(t.sticky_ms),
-        "The gate is shut lease_usable_ms after the writer sent a round; each voter that "
-        "acknowledged it received it later, and votes for nobody else for sticky_ms from then. "
-        "Both are cut for drift, so the gate shuts before any quorum of these voters can move on.",
+        "The writer stops writing lease_usable_ms after it sent a heartbeat. Each voter that "
+        "acknowledged the heartbeat votes for no other node for sticky_ms after receiving it. "
+        "Both allow for drift, so the old writer stops before a new one can be elected.",
         lowers=("drift_ppm",),
     ),
     Rule(
-        "own vote",
+        "election after lease expiry",
         "sticky_ms on any clock",
         lambda t: t.outlast(t.sticky_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
-        "A candidate's own vote counts too, so it must itself have been sticky for long enough; "
-        "and whoever heard the same last round is free to grant when the first candidate asks.",
+        "A candidate votes for itself, so it must wait out sticky_ms too. By then, voters that "
+        "received the same last heartbeat are free to vote.",
         raises=("election_min_ms",),
         lowers=("lease_ms", "drift_ppm"),
     ),
     Rule(
-        "forgotten acknowledgement",
+        "vote after restart",
         "withhold_ms on any clock",
         lambda t: t.outlast(t.withhold_ms),
         "election_min_ms",
         lambda t: t.election_min_ms,
-        "A starting voter may have acknowledged a lease it forgot: it votes for nobody for "
-        "withhold_ms, in which any such lease ends. After a cold start of all nodes together "
-        "every vote is free when the first candidate asks, so safety costs no round.",
+        "A restarted voter may have acknowledged a lease before it stopped, so it does not vote "
+        "for withhold_ms. When all nodes start together, that wait is over before the first "
+        "election.",
         raises=("election_min_ms",),
         lowers=("lease_ms", "drift_ppm"),
     ),
     Rule(
-        "lease survives two lost rounds",
+        "lease survives two lost heartbeats",
         "3 x heartbeat_ms",
         lambda t: 3 * t.heartbeat_ms,
         "lease_usable_ms",
         lambda t: t.lease_usable_ms,
-        "Each heartbeat is a lease round; two in a row may be lost before the gate shuts.",
+        "Each heartbeat renews the writer's lease; losing two in a row must not end it.",
         raises=("lease_ms",),
         lowers=("heartbeat_ms",),
     ),
     Rule(
-        "votes do not split for ever",
+        "split votes resolve",
         f"the greater of {SPREAD_MIN_MS} and heartbeat_ms",
         lambda t: max(SPREAD_MIN_MS, t.heartbeat_ms),
         "election_max_ms - election_min_ms",
         lambda t: t.election_max_ms - t.election_min_ms,
-        "Time-outs are drawn from this span; the first candidate must usually finish a round of "
-        "votes before the second one starts, and nodes differ by one heartbeat in what they heard.",
+        "Election timeouts are drawn from this range. The first candidate should finish before "
+        "the second starts, and their timers can differ by one heartbeat.",
         raises=("election_max_ms",),
         lowers=("election_min_ms",),
     ),
     Rule(
-        "suspicion is not nervous",
+        "suspicion tolerates a lost heartbeat",
         "2 x heartbeat_ms",
         lambda t: 2 * t.heartbeat_ms,
         "suspect_ms",
         lambda t: t.suspect_ms,
-        "One lost heartbeat makes nobody suspect; suspicion moves the reads to one member.",
+        "Suspecting a node moves all reads to one member; a single lost heartbeat must not cause "
+        "that.",
         raises=("suspect_ms",),
         lowers=("heartbeat_ms",),
     ),
     Rule(
-        "suspected before it holds",
+        "suspicion before I/O lease expiry",
         "suspect_ms on any clock",
         lambda t: t.outlast(t.suspect_ms),
         "io_lease_usable_ms",
         lambda t: t.io_lease_usable_ms,
-        "Moving reads to one member is cheap and comes first; only a longer silence makes a "
-        "node hold its I/O. So reads are stable before anybody can wait for the silent node.",
+        "Reads move to one member before a silent node suspends its I/O, so they are consistent "
+        "by the time any node waits for it.",
         raises=("io_lease_ms",),
         lowers=("suspect_ms",),
     ),
     Rule(
-        "I/O lease survives two lost rounds",
+        "I/O lease survives two lost heartbeats",
         "3 x heartbeat_ms",
         lambda t: 3 * t.heartbeat_ms,
         "io_lease_usable_ms",
         lambda t: t.io_lease_usable_ms,
-        "Requests ride on heartbeats; two in a row may be lost before applications wait.",
+        "Heartbeats renew the I/O lease; losing two in a row must not block applications.",
         raises=("io_lease_ms",),
         lowers=("heartbeat_ms",),
     ),
     Rule(
-        "evicted after it holds",
+        "eviction after I/O lease expiry",
         "io_lease_ms on any clock",
         lambda t: t.outlast(t.io_lease_ms),
         "evict_ms",
         lambda t: t.evict_ms,
-        "A node that still runs has held its I/O by itself when the others decide without it. "
-        "(Eviction alone proves nothing: what needs the node stopped waits until it is fenced.)",
+        "A node that is cut off suspends its own I/O before the others evict it. Steps that need "
+        "the node stopped still wait for fencing.",
         raises=("evict_ms",),
         lowers=("io_lease_ms",),
     ),
     Rule(
-        "grace is enough to hold",
+        "grace covers draining writes",
         "hold_target_ms",
         lambda t: t.hold_target_ms,
         "grace_ms",
         lambda t: t.grace_ms,
-        "In the grace time a node confirms its holds, which drains the writes in flight; no "
-        "longer than a window is meant to hold a write.",
+        "A node drains its in-flight writes during grace_ms, which must allow as long as a "
+        "resync window may delay a write.",
         raises=("grace_ms",),
         lowers=("hold_target_ms",),
     ),
     Rule(
-        "an election reboots nobody",
+        "watchdog outlasts an election",
         "2 x (2 x election_max_ms - election_min_ms) on any clock",
         lambda t: t.outlast(2 * (2 * t.election_max_ms - t.election_min_ms)),
         "lease_usable_ms + grace_ms + watchdog_ms - watchdog_feed_ms",
@@ -352,13 +353,13 @@ RULES: tuple[Rule, ...] = (
         of_watchdog=True,
     ),
     Rule(
-        "the writer's own I/O",
+        "I/O lease covers the writer lease",
         "lease_ms",
         lambda t: t.lease_ms,
         "io_lease_ms",
         lambda t: t.io_lease_ms,
-        "The writer's lease is its own I/O lease, too. After a hand-over, before that lease has "
-        "ended, its successor counts io_lease_ms for it as for everybody else.",
+        "The writer's lease is also its I/O lease. After a transfer, the new writer assumes "
+        "io_lease_ms for the old one, as for any node.",
         raises=("io_lease_ms",),
         lowers=("lease_ms",),
         of_watchdog=True,
@@ -377,24 +378,25 @@ RULES: tuple[Rule, ...] = (
     _round_deadline("apply_deadline_ms", "Apply"),
     _round_deadline("prepare_deadline_ms", "Prepare"),
     _round_deadline("probe_deadline_ms", "A probe of a failed member"),
-    _round_deadline("hold_deadline_ms", "A hold or window"),
+    _round_deadline("hold_deadline_ms", "A request to suspend writes"),
     Rule(
-        "probed before applied",
+        "probe within apply deadline",
         "probe_deadline_ms",
         lambda t: t.probe_deadline_ms,
         "apply_deadline_ms",
         lambda t: t.apply_deadline_ms,
-        "A failure is probed while writes are held; the question takes no longer than its answer.",
+        "Writes are blocked while a failed member is probed; probing must not take longer than "
+        "applying the result.",
         raises=("apply_deadline_ms",),
         lowers=("probe_deadline_ms",),
     ),
     Rule(
-        "late before lost",
+        "write deadline before device timeout",
         "write_deadline_ms on any clock",
         lambda t: t.outlast(t.write_deadline_ms),
         "device_timeout_ms",
         lambda t: t.device_timeout_ms,
-        "A slow member is failed by a commit before its kernel gives the write up by itself.",
+        "The cluster must fail a slow member before the kernel gives up on the write.",
         raises=("device_timeout_ms",),
         lowers=("write_deadline_ms",),
     ),
@@ -404,7 +406,7 @@ RULES: tuple[Rule, ...] = (
         lambda t: 2 * t.hold_target_ms,
         "hold_deadline_ms",
         lambda t: t.hold_deadline_ms,
-        "Windows are sized for the target; the deadline is for nodes that fail to answer.",
+        "Resync windows are sized for the target; the deadline is for nodes that do not answer.",
         raises=("hold_deadline_ms",),
         lowers=("hold_target_ms",),
     ),
@@ -414,7 +416,7 @@ RULES: tuple[Rule, ...] = (
         lambda t: t.retry_min_ms,
         "retry_max_ms",
         lambda t: t.retry_max_ms,
-        "Every retry waits between these two.",
+        "Every retry delay lies between these two values.",
         raises=("retry_max_ms",),
         lowers=("retry_min_ms",),
     ),
@@ -440,21 +442,21 @@ def proof(timing: Timing) -> list[str]:
         return _out_of_limits(timing)
     fence_ms = timing.watchdog_fence_ms
     lines = [
-        f"Clocks run within {timing.drift_ppm} ppm of true time; who must stop counts less, "
-        "who must wait counts more. All spans in ms.",
-        f"lease_usable_ms = {timing.lease_usable_ms}: lease_ms less drift.",
+        f"Clocks are assumed to drift by at most {timing.drift_ppm} ppm. Leases are shortened and "
+        "waits lengthened by that much. All times are in ms.",
+        f"lease_usable_ms = {timing.lease_usable_ms}: lease_ms minus drift.",
         f"sticky_ms = withhold_ms = {timing.sticky_ms}: lease_ms plus drift, rounded up, plus "
         f"{CLOCK_TICK_MS} for a clock read in whole ms.",
-        f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms less drift.",
-        "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fence."
+        f"io_lease_usable_ms = {timing.io_lease_usable_ms}: io_lease_ms minus drift.",
+        "watchdog_fence_ms: none, there is no watchdog; a silent node needs another fencing method."
         if fence_ms is None
         else f"watchdog_fence_ms = {fence_ms}: io_lease_ms + grace_ms + {WATCHDOG_PERIODS} x "
-        "watchdog_ms (a late feed, the feed of the kernel when the process ends, the reset) + "
+        "watchdog_ms (a late keepalive, the kernel's keepalive at process exit, the reset) + "
         "device_timeout_ms, plus drift of both clocks, since the node's last request.",
-        f"landed_ms = {timing.landed_ms}: device_timeout_ms plus drift; when a host is known to "
-        "have stopped, nothing it sent can land after that.",
-        f"suspect_ms = {timing.suspect_ms}: keep it below the failure detection of the file "
-        "system or cluster stack above, which may replay its journal from then on.",
+        f"landed_ms = {timing.landed_ms}: device_timeout_ms plus drift; the time for which a "
+        "stopped host's writes can still reach the disks.",
+        f"suspect_ms = {timing.suspect_ms}: keep it below the failure detection time of the file "
+        "system or cluster stack on top, which may then replay the node's journal.",
         f"fence_delay_ms = {timing.fence_delay_ms}: no fence agent runs before a node has been "
         "silent for this long.",
     ]
@@ -513,7 +515,7 @@ def _mend_text(rule: Rule, timing: Timing) -> str:
         now = getattr(timing, name)
         verb, bound = ("raise", "at least") if value > now else ("lower", "at most")
         changes.append(f"{verb} {name} from {now} to {bound} {value}")
-    return ", or ".join(changes) or "no single change mends it: start from the defaults"
+    return ", or ".join(changes) or "no single setting fixes this; start from the defaults"
 
 
 def _out_of_limits(timing: Timing) -> list[str]:

@@ -17,7 +17,7 @@ from mdcluster.core.waits import Cause, Wait
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
 
-PUT_RIGHT = "that is put right"
+PUT_RIGHT = "this problem is fixed"
 
 
 def waits(node: "Node") -> list[Wait]:
@@ -26,7 +26,9 @@ def waits(node: "Node") -> list[Wait]:
     writer, me = node.known_writer(), (node.env.name,)
     by = () if writer is None else (node.env.name_of(writer),)
     if node.membership.hung:
-        out.append(Wait(CLUSTER_KEY, Cause.HUNG, node.membership.hung, me, "it has restarted"))
+        out.append(
+            Wait(CLUSTER_KEY, Cause.HUNG, node.membership.hung, me, "the host has restarted")
+        )
     elif writer is None:
         out.append(no_writer(node))
     out.extend(_without_vote(node))
@@ -35,14 +37,16 @@ def waits(node: "Node") -> list[Wait]:
     if writer not in (None, node.env.me.node):
         out.extend(_not_here(node, *by))
     if node.membership.holding_all and node.replica.states:
-        text = "holds every write: no writer has renewed its I/O lease"
-        out.append(Wait(node.env.me.node, Cause.LEASE, text, by, "the writer renews it"))
+        text = "all writes are suspended: this node's I/O lease has expired"
+        out.append(Wait(node.env.me.node, Cause.LEASE, text, by, "the writer renews the lease"))
     for array in node.replica.catching_up:
-        text = "runs since before this daemon started; its writes are held"
-        out.append(Wait(array, Cause.CATCHING_UP, text, by, "what was committed is applied here"))
+        text = "writes are suspended while the restarted daemon catches up"
+        out.append(
+            Wait(array, Cause.CATCHING_UP, text, by, "this node has applied the latest commit")
+        )
     for array in node.replica.unknown:
-        text = "md of this host runs it, but no commit known here is about it: its writes are held"
-        ends = "a commit about it comes, or it is stopped: mdadm --stop"
+        text = "runs on this host but is unknown to the daemon; its writes are suspended"
+        ends = "the writer sends the array's state, or you stop it with mdadm --stop"
         out.append(Wait(array, Cause.UNKNOWN, text, me, ends))
     return out
 
@@ -70,23 +74,27 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
     """Text, by, ends."""
     env, cluster = node.env, node.ledger.cluster
     if node.election.broken:
-        return node.election.broken, (env.name,), "another node is elected, or this is over"
+        return (
+            node.election.broken,
+            (env.name,),
+            "another node is elected, or this problem is fixed",
+        )
     up = {*node.membership.up, node.me.node}
     if not cluster.uuid:
         seen = {env.name_of(n) for n in up}
         if gone := tuple(v.name for v in cluster.voters if v.name not in seen):
-            text = f"the first start needs every voter; not reached: {', '.join(gone)}"
-            return text, gone, "all of them are reached"
+            text = f"the first start needs every voter; unreachable: {', '.join(gone)}"
+            return text, gone, "all voters are reachable"
     # As in `is_quorum`: who was never seen does not count, nor who only has a voter's name.
     bound = [v for v in cluster.voters if v.node is not None]
     gone = tuple(v.name for v in bound if v.node not in up)
     there = len(bound) - len(gone)
     if gone and 2 * there <= len(bound):
         text = (
-            f"no quorum: {there} of {len(bound)} voters reachable, not reached: {', '.join(gone)}"
+            f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        return text, gone, f"{len(bound) // 2 + 1 - there} more of them can be reached"
-    return "an election is under way", (), "a node has won it"
+        return text, gone, f"{len(bound) // 2 + 1 - there} more voter(s) can be reached"
+    return "an election is in progress", (), "a writer is elected"
 
 
 def _without_vote(node: "Node") -> Iterator[Wait]:
@@ -97,8 +105,8 @@ def _without_vote(node: "Node") -> Iterator[Wait]:
         voter = cluster.named(name)
         if voter is None or voter.node in (None, other) or cluster.voter(other) is not None:
             continue
-        text = f"{name} has no vote: it is another node than the voter {name} was ({voter.node})"
-        ends = f"it is admitted in its place: mdcadm --admit {name}"
+        text = f"{name} has no vote: its identity differs from the one on record ({voter.node})"
+        ends = f"you admit the new identity: mdcadm --admit {name}"
         yield Wait(other, Cause.VOTE, text, (name,), ends)
 
 
@@ -111,7 +119,7 @@ def _other_files(node: "Node") -> Iterator[Wait]:
     )
     if others:
         text = f"clusterips on {node.env.name} differs from that on: {', '.join(others)}"
-        ends = "it is the same on all nodes, and read again on each: mdcadm --reload"
+        ends = "the file is the same on all nodes and each has run mdcadm --reload"
         yield Wait(CLUSTER_KEY, Cause.FILES, text, others, ends)
 
 
@@ -120,10 +128,12 @@ def _not_here(node: "Node", writer: str) -> Iterator[Wait]:
     me, left = node.env.me, node.departures.left
     if node.ledger.cluster.voter(me.node) is None:
         return
-    text = f"does not run on {node.env.name}; what it misses is told by --why on {writer}"
+    text = f"is not running on {node.env.name}; for the cause, run mdcadm --why on {writer}"
     for state in node.replica.states.values():
         if state.running and me not in state.running and state.uuid not in left:
-            yield Wait(state.uuid, Cause.RUNNER, text, (node.env.name,), "it has joined it")
+            yield Wait(
+                state.uuid, Cause.RUNNER, text, (node.env.name,), "this node has joined the array"
+            )
 
 
 # --- changes ----------------------------------------------------------------------------------
@@ -145,16 +155,16 @@ def _in_stage(node: "Node", track: Track) -> Wait:
         have = {node.env.name_of(voter) for voter in track.acks}
         voters = node.commits.deciders(track).voters
         without = tuple(v.name for v in voters if v.name not in have and v.node not in track.acks)
-        text = f"{track.stage}: {len(track.acks)} have"
-        return Wait(track.key, Cause.QUORUM, text, without, "a quorum has stored it")
+        text = f"{track.stage}: stored by {len(track.acks)}"
+        return Wait(track.key, Cause.QUORUM, text, without, "a quorum has stored the change")
     if track.stage is Stage.PROJECTING:
         if track.refused:
             text = f"{track.stage}: {track.refused}"
             return Wait(track.key, Cause.SUPERBLOCKS, text, me, PUT_RIGHT)
-        ends = "they are written, or the members that cannot be written are failed"
+        ends = "the superblocks are written, or the unwritable members are set faulty"
         return Wait(track.key, Cause.SUPERBLOCKS, str(track.stage), me, ends)
     by = tuple(node.rounds.awaited(track.key)) or me
-    ends = "they answer; what is not answered in time is refused or tried again"
+    ends = "the nodes answer; after a timeout the change is refused or retried"
     return Wait(track.key, Cause.PREPARE, str(track.stage), by, ends)
 
 
@@ -164,10 +174,10 @@ def _of_release(state: ArrayState) -> Wait:
     return Wait(
         state.uuid,
         Cause.RELEASE,
-        "is being released: the superblocks of its members become plain",
+        "is being released: converting its superblocks to plain md",
         devices,
-        "all of them are written; one that is lost for good can be given up: mdcadm --fail; if all "
-        "are: mdcadm --forget",
+        "all superblocks are written; use mdcadm --fail for a permanently lost member, or mdcadm "
+        "--forget if all are lost",
     )
 
 
@@ -187,12 +197,14 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
     for life, why in sorted(node.keeper.unable.get(state.uuid, {}).items()):
         if life in there:
             name = node.env.name_of(life.node)
-            yield Wait(state.uuid, Cause.RUNNER, f"{name} cannot run it: {why}", (name,), PUT_RIGHT)
+            yield Wait(
+                state.uuid, Cause.RUNNER, f"{name} cannot run the array: {why}", (name,), PUT_RIGHT
+            )
     if state.running and not free_slots(state):
         yield from _slotless(node, state)
     if state.active and not state.running:
-        ends = "a node that can use enough of its members has joined it"
-        yield Wait(state.uuid, Cause.RUNNER, "no node runs it", (), ends)
+        ends = "a node can access enough members to start it"
+        yield Wait(state.uuid, Cause.RUNNER, "is not running on any node", (), ends)
 
 
 def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:
@@ -203,12 +215,12 @@ def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:
     if not out:
         return
     text = f"no bitmap slot is free for {', '.join(out)}"
-    ends = "a node that runs it stops"
+    ends = "another node leaves the array"
     if any(slot.dirty for slot in state.slots):
-        ends = "what dead nodes left in them is resynced"
-        ends += "; make it --readwrite, or --resume it" * state.still
+        ends = "the bitmaps of failed nodes are resynced"
+        ends += "; run --readwrite or --resume to allow that" * state.still
     elif state.kept_slots:
-        ends = "the member that recovers by the bitmap is in sync"
+        ends = "the re-added member is in sync"
     yield Wait(state.uuid, Cause.RUNNER, text, out, ends)
 
 
@@ -216,22 +228,28 @@ def _silent(node: "Node", array: ArrayId, life: Life) -> Wait:
     name = node.env.name_of(life.node)
     why = node.membership.fencing.get(life)
     if why is None:
-        text, ends = f"{name}: has not answered in this term", "it answers, or is fenced"
+        text, ends = f"{name}: has not answered the current writer", "the node answers or is fenced"
         return Wait(array, Cause.ANSWER, text, (name,), ends)
-    ends = f"it answers, or is fenced; if its host is surely dead: mdcadm --fence-ack {name}"
+    ends = (
+        "the node answers or is fenced; only if its host is powered off (or data may be "
+        f"corrupted): mdcadm --fence-ack {name}"
+    )
     return Wait(array, Cause.FENCING, f"{name}: {why}", (name,), ends)
 
 
 def _misses(state: ArrayState, name: str, missing: Missing) -> Iterator[Wait]:
     found = sorted({m.device for m in state.writable} & set(missing))
     for device in found:
-        ends = "it can use it, or the array does without: mdcadm --fail"
+        ends = "the node can access the member, or you set it faulty: mdcadm --fail"
         if state.running:  # the fault is that of one node, not of the member
-            ends = "it can use it, as the nodes can that run the array"
+            ends = "the node can access the member; other nodes can, so check its path to the disk"
         elif not survives_without(state, device):
-            ends = f"it can use it, which has the last copy of some data; {LAST_IS_LOST}"
+            ends = (
+                "the node can access the member, which has the last copy of some data; "
+                f"{LAST_IS_LOST}"
+            )
         elif not survives_without(state, *found):
-            ends = "it can use enough of the members; "
-            ends += "if they are gone for good: --stop and --forget the array"
-        text = f"{name} misses {device}: {missing[device]}"
+            ends = "the node can access enough members; "
+            ends += "if they are permanently lost, --stop and --forget the array"
+        text = f"{name} is missing {device}: {missing[device]}"
         yield Wait(state.uuid, Cause.MEMBER, text, (name, device), ends)

@@ -191,7 +191,7 @@ class Writer:
         """The writer's own md cannot follow: it leaves, so that the others can go on."""
         if isinstance(entry.state, ArrayState):
             self._node.departures.leave(
-                entry.state.uuid, f"a change could not be applied here: {why}"
+                entry.state.uuid, f"cannot apply a change on this node: {why}"
             )
 
     # --- handing over ----------------------------------------------------------------------
@@ -208,7 +208,7 @@ class Writer:
     def on_hand_over_timer(self, _: TimerKey) -> None:
         """Some gated write does not return: an election decides, this node's gate stays shut."""
         if self._node.election.handing_over is not None:
-            self._node.election.stand_down("its hand-over did not finish in time")
+            self._node.election.stand_down("the transfer of the writer role timed out")
 
     def try_give_word(self) -> None:
         if self._node.election.handing_over is not None and not self._node.gated:

@@ -151,7 +151,7 @@ def test_check_prints_the_proof_and_starts_nothing(tmp_path: Path) -> None:
         done = subprocess.run(
             daemon.command("--check"), capture_output=True, text=True, timeout=LIMIT_S, check=True
         )
-        assert "one gate" in done.stdout
+        assert "single writer" in done.stdout
         assert not done.stderr
         with daemon.clusterips.open("a") as file:
             file.write(f"nowhere.invalid:7000 z\n{socket.gethostname()}:7001 y\n")

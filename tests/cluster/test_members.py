@@ -145,7 +145,7 @@ def test_an_old_copy_of_a_member_is_not_re_added(tmp_path: Path) -> None:
             load.progress(NAMES, writes=20)
             cluster.change(Verb.FAIL, "r", str(images[1]))
             images[1].write_bytes(old)
-            comes_back_by_add_alone(cluster, images[1], "an old copy of that member")
+            comes_back_by_add_alone(cluster, images[1], "an old copy of the member")
             load.progress(NAMES)
         settled(cluster, images, load)
 

@@ -89,7 +89,7 @@ def test_a_node_that_cannot_store_a_change_is_named_by_the_writer(tmp_path: Path
             told = cluster.why()
             resource.prlimit(full.pid, resource.RLIMIT_FSIZE, (1 << 40, resource.RLIM_INFINITY))
             assert asked.result().code == 0
-        assert f"{full.name}: the state directory of {full.name} refuses" in told
+        assert f"{full.name}: cannot write the state directory of {full.name}" in told
         assert f"r: {full.name} has not stored the change" in told
 
 

@@ -42,6 +42,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
+from mdcluster.core.reasons import Code, reason_of
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
 from tests.sim.mdmodel import MdArray, Write
 
@@ -180,7 +181,7 @@ class Workload:
         wish = self.wishes.get(effect.proposal)
         if wish is None:
             return
-        refused = effect.state == "refused" and not effect.text.startswith("no writer")
+        refused = effect.state == "refused" and reason_of(effect.text).code != Code.NO_WRITER
         refused = refused and not self.world.check.is_released(getattr(wish.change, "array", ""))
         late = effect.proposal in self.world.check.refused_in  # to another who asked, on its way
         if effect.proposal in self.world.check.settled and refused and not late:

@@ -84,24 +84,27 @@ def test_a_longer_lease_of_the_last_life_is_waited_for(before_ms: int, lease_ms:
 
 
 BROKEN = [
-    (short(heartbeat_ms=170), "lease survives two lost rounds"),
-    (short(election_min_ms=505), "own vote"),
-    (short(election_min_ms=505), "forgotten acknowledgement"),
-    (short(election_max_ms=640), "votes do not split for ever"),
-    (short(suspect_ms=239), "suspicion is not nervous"),
-    (short(suspect_ms=698), "suspected before it holds"),
-    (short(heartbeat_ms=240), "I/O lease survives two lost rounds"),
-    (short(evict_ms=700), "evicted after it holds"),
-    (short(grace_ms=99), "grace is enough to hold"),
-    (short(watchdog_ms=1000, election_max_ms=1100), "an election reboots nobody"),
-    (short(watchdog_ms=10_000, lease_ms=701, election_min_ms=800), "the writer's own I/O"),
+    (short(heartbeat_ms=170), "lease survives two lost heartbeats"),
+    (short(election_min_ms=505), "election after lease expiry"),
+    (short(election_min_ms=505), "vote after restart"),
+    (short(election_max_ms=640), "split votes resolve"),
+    (short(suspect_ms=239), "suspicion tolerates a lost heartbeat"),
+    (short(suspect_ms=698), "suspicion before I/O lease expiry"),
+    (short(heartbeat_ms=240), "I/O lease survives two lost heartbeats"),
+    (short(evict_ms=700), "eviction after I/O lease expiry"),
+    (short(grace_ms=99), "grace covers draining writes"),
+    (short(watchdog_ms=1000, election_max_ms=1100), "watchdog outlasts an election"),
+    (
+        short(watchdog_ms=10_000, lease_ms=701, election_min_ms=800),
+        "I/O lease covers the writer lease",
+    ),
     (short(watchdog_ms=10_500), "watchdog in whole seconds"),
     (short(apply_deadline_ms=1000), "apply_deadline outlasts eviction"),
     (short(prepare_deadline_ms=1000), "prepare_deadline outlasts eviction"),
     (short(probe_deadline_ms=1000), "probe_deadline outlasts eviction"),
     (short(hold_deadline_ms=1000), "hold_deadline outlasts eviction"),
-    (short(probe_deadline_ms=5001), "probed before applied"),
-    (short(device_timeout_ms=10_000), "late before lost"),
+    (short(probe_deadline_ms=5001), "probe within apply deadline"),
+    (short(device_timeout_ms=10_000), "write deadline before device timeout"),
     (short(hold_target_ms=2501), "hold target below its deadline"),
     (short(retry_min_ms=2001), "backoff grows"),
 ]
@@ -117,14 +120,15 @@ def test_each_inequality_refuses(timing: Timing, name: str) -> None:
 
 def test_every_inequality_has_a_case() -> None:
     """All but 'one gate', which the rounding of the two spans makes true by construction."""
-    assert {name for _, name in BROKEN} == {rule.name for rule in RULES} - {"one gate"}
+    assert {name for _, name in BROKEN} == {rule.name for rule in RULES} - {"single writer"}
 
 
 def test_a_violation_says_what_to_change() -> None:
     (text,) = violations(short(suspect_ms=200))
     assert text.startswith(
-        "suspicion is not nervous: 2 x heartbeat_ms = 240 <= suspect_ms = 200 does not hold; "
-        "raise suspect_ms from 200 to at least 240, or lower heartbeat_ms from 120 to at most 100. "
+        "suspicion tolerates a lost heartbeat: 2 x heartbeat_ms = 240 <= suspect_ms = 200 does "
+        "not hold; raise suspect_ms from 200 to at least 240, or lower heartbeat_ms from 120 to "
+        "at most 100. "
     )
 
 

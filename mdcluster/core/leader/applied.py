@@ -112,7 +112,7 @@ class AppliedBy:
         for life in self.missing(track, commit):
             has_deadline = commit.applied_ms is not None and _is_critical(track)
             may_end = has_deadline or life in self._membership.fencing
-            ends = "it has applied it" + ", or is fenced" * may_end
+            ends = "the node has applied the change" + " or is fenced" * may_end
             waits.append(self._waits_for(track, life, ends))
         return waits
 
@@ -124,7 +124,7 @@ class AppliedBy:
         heard_ms = track.at_it_ms.get(life)
         lately_ms = self._env.now_ms - self._env.timing.apply_deadline_ms
         if heard_ms is not None and heard_ms > lately_ms:
-            why = "is still at the change: a disk that does not answer may keep its md waiting"
+            why = "is still applying the change; md may be waiting for an unresponsive disk"
         return Wait(track.key, Cause.APPLY, f"{name} {why}", (name,), ends)
 
 

@@ -65,7 +65,7 @@ from mdcluster.core.model import (
     ReleaseArray,
     StartArray,
 )
-from mdcluster.core.reasons import Code, reason_of
+from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.rules.arrays import Refused
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.writer import Writer
@@ -171,7 +171,9 @@ class Commits:
             return
         if term := self.evaluation.term_needed(ask.change):
             # The next writer, of a term above that, can adopt it.
-            self._election.raise_term(term, f"an array with events of term {term} is adopted")
+            self._election.raise_term(
+                term, f"adopting an array whose event count needs a term above {term}"
+            )
             return
         if refusal := self.no_room(track):
             self.answer(ask, "refused", refusal)
@@ -183,9 +185,9 @@ class Commits:
     def no_room(self, track: Track | None) -> str:
         """Why no more can wait for this entry, or be a new one ('' if it can)."""
         if track is None and len(self.tracks) > ARRAYS_MAX:
-            return f"{ARRAYS_MAX} arrays are the most a cluster can have"
+            return Reason(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if track is not None and len(track.queue) >= QUEUE_MAX:
-            return f"{QUEUE_MAX} changes wait already; try again later"
+            return Reason(Code.BUSY, f"{QUEUE_MAX} changes are already queued; try again later")
         return ""
 
     def _was_done_before(self, ask: Ask, track: Track | None) -> bool:
@@ -421,7 +423,14 @@ class Commits:
         self._env.timers.cancel((PROJECT_TIMER, track.key))
         for ask in self._asks(track):
             late = _comes_too_late(ask, track)
-            self.answer(ask, *(("refused", "the array is no more") if late else ("done", "")))
+            self.answer(
+                ask,
+                *(
+                    ("refused", Reason(Code.NOT_FOUND, "the array no longer exists"))
+                    if late
+                    else ("done", "")
+                ),
+            )
 
     # --- project --------------------------------------------------------------------------
 
@@ -615,7 +624,7 @@ class Commits:
             late = self.applied.must_go(track, life)
             if late and life == self._env.me:
                 self._writer.on_cannot_apply(
-                    oldest.entry, track.problems.get(life, "no answer of md")
+                    oldest.entry, track.problems.get(life, "md is not responding")
                 )
             elif late:
                 self._membership.condemn(life)

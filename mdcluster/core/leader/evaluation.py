@@ -33,6 +33,7 @@ from mdcluster.core.model import (
     StartArray,
     VoterChange,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
@@ -93,9 +94,9 @@ class Evaluation:
             assert state is not None
             return self._erase_refusal(change, tuple(first)) or state
         if isinstance(state, ClusterState):
-            return Refused(f"{track.key} is no array")
+            return Refused(Reason(Code.NOT_FOUND, f"{track.key} is not an array"))
         if state is not None and self._is_going(track):
-            return Refused(f"{state.name} is just being forgotten")
+            return Refused(f"{state.name} is being removed from the cluster")
         others, projected = self.others(track.key), self._ledger.projected_at(track.key)
         before = (step for step in first if isinstance(step, ArrayChange))
         endings = self._endings(state)
@@ -136,7 +137,7 @@ class Evaluation:
         if not early or about is None or about.committed is None:
             return ""
         name = about.committed.state.name
-        return f"{name}: waits until every node has applied the change before"
+        return f"{name}: waiting for every node to apply the previous change"
 
     def _may_use(self, track: Track, device: DeviceId) -> bool:
         return any(
@@ -164,8 +165,8 @@ class Evaluation:
             return ""
         names = sorted({self._env.name_of(life.node) for life in state.running})
         return (
-            f"{state.name}: listed as running on {', '.join(names)}, of whom nobody has answered "
-            "yet; it goes on when one of them does, or all are fenced"
+            f"{state.name}: listed as running on {', '.join(names)}; waiting until one of these "
+            "nodes answers or all are fenced"
         )
 
     def term_needed(self, change: Change) -> int:
@@ -191,7 +192,7 @@ class Evaluation:
         if self.may_forget(change):
             return forget_array(state, change)
         name = entry.state.name if entry else f"array {change.array}"
-        return Refused(f"{name} is in use, or on its way: --stop it first") if given_up else state
+        return Refused(f"{name} is running or starting; --stop it first") if given_up else state
 
     def _is_going(self, track: Track) -> bool:
         """Whether the commit that forgets the array is under way: nothing begins in it any more."""
@@ -241,8 +242,8 @@ class Evaluation:
                 continue
             if not is_quorum(voters, track.held_by, self._env.names):
                 return (
-                    "the voters change as soon as enough of the new ones have stored what was "
-                    f"committed of {track.committed.state.name}"
+                    "waiting for a quorum of the new voters to store the latest commit of "
+                    f"{track.committed.state.name}"
                 )
         return ""
 
@@ -262,9 +263,9 @@ class Evaluation:
     def _hand_over_refusal(self, change: HandOver) -> Refused | None:
         name = self._env.name_of(change.target)
         if self._ledger.cluster.voter(change.target) is None:
-            return Refused(f"cannot hand over to {name}: it is not a voter")
+            return Refused(f"cannot transfer the writer role to {name}: it is not a voter")
         if not self._membership.alive(change.target):
-            return Refused(f"cannot hand over to {name}: it does not answer")
+            return Refused(f"cannot transfer the writer role to {name}: it does not answer")
         return None
 
     def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refused | None:
@@ -285,7 +286,7 @@ def _between_sizes(state: ArrayState | None, change: Change) -> str:
         return ""
     if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
         return ""
-    return f"{state.name}: waits until every node has its new size"
+    return f"{state.name}: waiting for every node to apply the new size"
 
 
 def _among_bits(state: ArrayState | None, change: Change) -> str:
@@ -293,7 +294,7 @@ def _among_bits(state: ArrayState | None, change: Change) -> str:
     stills = Policy.STOPS_SYNC in policy_of(change)
     if not stills or state is None or not has_bits_of_others(state):
         return ""
-    return f"{state.name}: waits until the bits that dead nodes left behind are resynced"
+    return f"{state.name}: waiting for the bitmap resync that follows a node failure"
 
 
 def state_of(track: Track) -> ArrayState | ClusterState | None:

@@ -65,7 +65,7 @@ class Foresight:
         first = asks[0].change if asks else None
         track = self._commits.tracks.get(key_of(first)) if first is not None else None
         if len({key_of(ask.change) for ask in asks} - {CLUSTER_KEY}) > 1:
-            advise("the changes are not of one array")
+            advise(Reason(Code.INVALID, "a request can change only one array"))
         elif refusal := self._commits.no_room(track):
             advise(refusal)
         elif isinstance(first, StartArray):
@@ -138,8 +138,8 @@ class Foresight:
         waits = [wait.text for wait in self._waiting() if wait.key == track.key]
         busy = len(track.queue) + (track.stage is not Stage.IDLE)
         if busy:
-            waits.append(f"{busy} change(s) asked for before it")
+            waits.append(f"{busy} earlier change(s) in the queue")
         for ask in asks:
             if term := self._commits.evaluation.term_needed(ask.change):
-                waits.append(f"another writer, of a term above {term}: this one stands down first")
+                waits.append(f"an election for a term above {term}: the writer steps down first")
         return list(dict.fromkeys(waits))

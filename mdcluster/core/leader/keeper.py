@@ -60,10 +60,10 @@ DEGRADED_WAIT_MS = 3000
 HAND_OVER_WAIT_MS = 10_000
 """How long a writer may lack an array that waits for a resync before it hands over."""
 
-JOINING = "a node joins"
-FAILING = "a failed member is being committed"
-RESTING = "it is to be paused"
-ENDING = "a change that ends it has been committed"
+JOINING = "a node is joining"
+FAILING = "a member failure is being committed"
+RESTING = "the array is being paused"
+ENDING = "a committed change has cancelled it"
 
 
 class Absence:

@@ -136,7 +136,7 @@ class Preparing:
         elif kind is Kind.OPEN:
             self._open(track, ask, state, lives)
         elif kind is Kind.RESHAPE:
-            self._quiet(track, state, "change the shape of", self._rounds.reshape, lives)
+            self._quiet(track, state, "reshape", self._rounds.reshape, lives)
         elif kind is Kind.STOP:
             verb = "stop" if isinstance(change, StopArray) else "release"
             self._quiet(track, state, verb, self._rounds.stop, lives)
@@ -174,7 +174,10 @@ class Preparing:
     ) -> None:
         def done(round_: Round, why: str) -> None:
             if why and round_.message is not None and isinstance(ask.change, ReAddMember):
-                why += "; until its failure is applied everywhere it is not added again, see --why"
+                why += (
+                    "; a member cannot be re-added until every node has applied its failure, see "
+                    "--why"
+                )
             problem = why or self._problem(round_) or self._old_copy(track, ask.change, round_)
             if problem:
                 self._rounds.abandon(round_)
@@ -198,7 +201,7 @@ class Preparing:
         """What stands against a claim, in one line, naming the nodes."""
         if round_.named_on and round_.named_on not in {life.node for life in round_.replies}:
             name = self._env.name_of(round_.named_on)
-            return f"node {name} has gone, which alone can tell which devices were meant"
+            return f"lost the connection to node {name}, where the devices were named; try again"
         for life, reply in sorted(round_.replies.items()):
             name = self._env.name_of(life.node)
             if reply.problem:
@@ -217,10 +220,9 @@ class Preparing:
             for device, stamp in reply.found:
                 if device == member.device and stamp < member.left_at:
                     return (
-                        f"{change.path} is an old copy of that member: the newest commit on it "
-                        f"(events {stamp.events}) is older than what the member showed when it "
-                        f"failed (events {member.left_at.events}); --remove and --add it for a "
-                        "full recovery"
+                        f"{change.path} is an old copy of the member: it has events "
+                        f"{stamp.events}, but the member had events {member.left_at.events} when "
+                        "it failed; --remove and --add it for a full recovery"
                     )
         return ""
 
@@ -246,8 +248,8 @@ class Preparing:
             problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
             if found:
                 life, device = found[0]
-                problem = f"node {self._env.name_of(life.node)} finds its member {device}"
-                problem += ": --zero-superblock that, if it is not wanted any more"
+                problem = f"node {self._env.name_of(life.node)} still sees member {device}"
+                problem += "; to destroy the array, use --zero-superblock on its members"
             if problem:
                 self.commits.round_failed(track, "refused", f"{state.name}: {problem}")
             else:
@@ -316,7 +318,7 @@ class Preparing:
             member = state.member(device)
             if stamp >= projected or member is None or member.state is MemberState.SPARE:
                 continue
-            failure = FailMember(state.uuid, device, "an old copy, of which others have the data")
+            failure = FailMember(state.uuid, device, "outdated; other members have newer data")
             after = apply_change(state, failure, others=())
             if not isinstance(after, Refused):
                 state = after
@@ -338,8 +340,8 @@ class Preparing:
         for device, stamp in reply.found:
             if stamp < projected and not force:
                 missing[device] = (
-                    f"its superblock (events {stamp.events}) is older than what was written to "
-                    f"every member (events {projected.events}): an old copy"
+                    f"it is an old copy: its superblock has events {stamp.events}, expected at "
+                    f"least {projected.events}"
                 )
         return missing
 
@@ -428,7 +430,7 @@ def _failures(state: ArrayState, gone: Missing) -> tuple[FailMember, ...]:
 
 def _why_not(missing: dict[Life, Missing], env: Env) -> str:
     parts = [
-        f"node {env.name_of(life.node)} misses {device} ({why})"
+        f"node {env.name_of(life.node)} is missing {device} ({why})"
         for life, gone in sorted(missing.items())
         for device, why in sorted(gone.items())
     ]

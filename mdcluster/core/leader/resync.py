@@ -188,32 +188,34 @@ class Pass:
         if self.done:
             return None
         if self._tries >= TRIES_MAX:
-            text = f"failed {self._tries} times: {self._problem}; tried every minute"
-            return self._wait(Cause.RETRY, text, "it succeeds, or the member at fault is failed")
+            text = f"failed {self._tries} times: {self._problem}; retrying every minute"
+            return self._wait(
+                Cause.RETRY, text, "a retry succeeds, or the bad member is set faulty"
+            )
         if self._reasons:
-            text = f"waits: {'; '.join(sorted(self._reasons))}"
-            return self._wait(Cause.CHANGE, text, "that is over", ())
+            text = f"is waiting: {'; '.join(sorted(self._reasons))}"
+            return self._wait(Cause.CHANGE, text, "that change is complete", ())
         why = f": {self._problem}" * bool(self._problem)
         if self._phase is Phase.HALTED:
-            return self._wait(Cause.RETRY, f"begins again soon{why}", "it has begun again")
+            return self._wait(Cause.RETRY, f"will restart shortly{why}", "the sync restarts")
         if not self._holds.confirmed and not self._copying:
-            text = f"waits for holds: {self._holds.missing()}"
-            ends = "all of them confirm that they hold their writes, or are fenced"
+            text = f"is waiting for nodes to suspend writes: {self._holds.missing()}"
+            ends = "each of these nodes has suspended writes to the window or is fenced"
             return self._wait(Cause.HOLDS, text, ends, self._holds.awaited)
         if self._phase is Phase.RUNNING and self._env.now_ms < self._due_ms:
-            text = f"pauses {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
+            text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
             return self._wait(Cause.PACE, text, "the pause is over")
         words = {
-            Phase.NEW: "has not begun",
-            Phase.BITS: f"sets bits in the own slot{why}",
-            Phase.CLOSING: f"is complete; {self._why_paused()}: asks for the last ones again",
-            Phase.ZEROING: f"zeroes the slots of dead nodes{why}",
-            Phase.ENDING: "is complete; its end is being committed",
-            Phase.RELEASING: "has ended; one node after the other lets go of its hold",
+            Phase.NEW: "has not started",
+            Phase.BITS: f"is marking chunks in the writer's bitmap{why}",
+            Phase.CLOSING: f"is complete; {self._why_paused()}; retrying the last request",
+            Phase.ZEROING: f"is clearing the bitmaps of failed nodes{why}",
+            Phase.ENDING: "is complete; committing the result",
+            Phase.RELEASING: "has ended; nodes are resuming writes one at a time",
         }
         if self._phase not in words:
             return None
-        return self._wait(Cause.PASS, words[self._phase], "that is done")
+        return self._wait(Cause.PASS, words[self._phase], "this step is complete")
 
     def _wait(self, cause: Cause, text: str, ends: str, by: tuple[str, ...] | None = None) -> Wait:
         where = f"{self.kind} at {self._complete} of {self._end} sectors"
@@ -226,7 +228,7 @@ class Pass:
             self._env.notify("waiting", array=self._state.name, why=wait.text)
 
     def _why_paused(self) -> str:
-        return "holds were not confirmed in time" if self._hold_tries else "speed limit"
+        return "nodes did not suspend writes in time" if self._hold_tries else "speed limit"
 
     # --- the life of a pass ------------------------------------------------------------------
 
@@ -400,7 +402,7 @@ class Pass:
         if self._phase is not Phase.BITS or self._bits_asked:
             return
         if event.problem:
-            self._put_off(f"bits could not be set: {event.problem}")
+            self._put_off(f"cannot update the bitmap: {event.problem}")
             return
         if self.kind is SyncKind.RESYNC and self._dirty and not self._bits_set:
             self._bits_set = True
@@ -439,7 +441,7 @@ class Pass:
         if event.life != self._to_zero[0].life:
             return
         if event.problem:
-            self._put_off(f"slot of {event.life.node} not zeroed: {event.problem}")
+            self._put_off(f"cannot clear the bitmap of {event.life.node}: {event.problem}")
             return
         self._tries, self._problem = 0, ""
         del self._to_zero[0]

@@ -36,9 +36,9 @@ class Ask:
 
 class Stage(StrEnum):
     IDLE = "idle"
-    ROUND = "waits for nodes to prepare"
-    REPLICATING = "waits for a quorum to persist"
-    PROJECTING = "waits for superblocks"
+    ROUND = "waiting for nodes to prepare"
+    REPLICATING = "waiting for a quorum to store the change"
+    PROJECTING = "waiting for superblock writes"
 
 
 @dataclass(slots=True)

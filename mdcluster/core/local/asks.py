@@ -73,7 +73,7 @@ class Asks:
             self.pending[proposal].told = ""
             return
         if len(self.pending) >= ASKS_MAX:
-            text = f"{ASKS_MAX} changes wait at this node already; try again later"
+            text = f"{ASKS_MAX} changes are already queued on this node; try again later"
             self._env.emit(Answer(proposal, "refused", Reason(Code.BUSY, text)))
             return
         self._add(proposal, Pending(changes, force, self._env.now_ms, None, dry_run))
@@ -99,7 +99,7 @@ class Asks:
             self._finish(proposal, "refused", Reason(Code.NO_WRITER, text, legacy.NOTHING_CHANGED))
             return
         else:
-            self._tell(proposal, f"waits for a writer: {self._why_no_writer()}")
+            self._tell(proposal, f"waiting for a writer: {self._why_no_writer()}")
         self._env.after((TIMER, proposal), pending.wait_ms)
 
     def _message(self, proposal: str, pending: Pending) -> Propose | Consult:

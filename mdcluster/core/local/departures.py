@@ -41,12 +41,12 @@ FAILED_TIMER = "failed"
 LEFT_TIMER = "left"
 SHUTDOWN_TIMER = "shutdown"
 
-NO_VOTER = "this node is no voter of the cluster any more"
+NO_VOTER = "this node is no longer a voter"
 SHUTTING_DOWN = "this node is shutting down"
 
-STOPS = "the daemon stops"
+STOPS = "the daemon is stopping"
 
-NOT_RUNNING = "md did not run it when the daemon started"
+NOT_RUNNING = "the array was not running when the daemon started"
 
 SHUTDOWN_MS = 3_000
 """How long an orderly stop may take before the process just ends (its lock then tells)."""
@@ -119,7 +119,7 @@ class Departures:
         elif survives_without(state, device):
             self._env.after(again, self._env.timing.retry_max_ms)
         elif useless:
-            self.leave(array, f"md of this host has set the last good member faulty: {change.why}")
+            self.leave(array, f"md on this host set the last good member faulty: {change.why}")
         else:
             self._replica.give_up(array, device)
 
@@ -209,13 +209,13 @@ class Departures:
     def _left(self, array: ArrayId, why: str) -> Wait:
         me = (self._env.name,)
         if array in self._leaving:
-            ends = "nothing sent to its members can still land, and nobody has it open here"
-            return Wait(array, Cause.LEAVING, f"is being stopped here: {why}", me, ends)
+            ends = "all I/O to the members has finished and the array is closed on this node"
+            return Wait(array, Cause.LEAVING, f"stopping on this node: {why}", me, ends)
         if array not in self._unlisted:
-            ends = "the commit that says so has been applied here"
-            return Wait(array, Cause.LEAVING, f"was stopped here: {why}", me, ends)
-        ends = f"it is assembled on {self._env.name} (mdcadm --assemble), or its daemon restarts"
-        return Wait(array, Cause.LEFT, f"left here: {why}", me, ends)
+            ends = "the cluster has committed the local stop"
+            return Wait(array, Cause.LEAVING, f"stopped on this node: {why}", me, ends)
+        ends = f"you run mdcadm --assemble on {self._env.name}, or its daemon restarts"
+        return Wait(array, Cause.LEFT, f"this node left the array: {why}", me, ends)
 
     # --- the orderly stop -------------------------------------------------------------------
 
@@ -229,7 +229,7 @@ class Departures:
     def shut_down(self) -> None:
         self.shutting_down = True
         for array in self._replica.inherited:
-            self.kept[array] = "this daemon has not caught up with it"
+            self.kept[array] = "this daemon has not yet applied the array's latest state"
         self._env.after((SHUTDOWN_TIMER,), SHUTDOWN_MS)
         running = self._replica.running
         for array in self._prepared:

@@ -20,7 +20,7 @@ from mdcluster.core.model import ArrayId, DeviceId, Life, NodeId
 from mdcluster.core.rounds import ROUNDS_MAX
 
 TIMER = "prepared"
-SPECTATOR = "its daemon has started as a spectator; restart it when clusterips makes it a voter"
+SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists it as a voter"
 
 
 class Responder:
@@ -70,7 +70,10 @@ class Responder:
             return SPECTATOR
         why = self._departures.left.get(msg.array)
         if why is not None and not (msg.stopping or msg.readonly or msg.named):
-            return f"this node left the array ({why}); assemble it here, or restart its daemon"
+            return (
+                f"this node left the array ({why}); run mdcadm --assemble on it, or restart its "
+                "daemon"
+            )
         return ""
 
     def on_prepared(self, ev: Prepared) -> None:

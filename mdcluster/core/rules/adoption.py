@@ -16,6 +16,7 @@ from mdcluster.core.model import (
     ArrayState,
     SyncKind,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, redundant
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
@@ -29,23 +30,35 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     state, known = change.state, tuple(others)
     problems = validate(state)
     if problems or state.uuid != change.array or len(change.paths) != len(state.members):
-        return f"cannot adopt it: {'; '.join(problems) or 'it is described wrongly'}"
+        return Reason(
+            Code.INVALID,
+            f"cannot adopt the array: {'; '.join(problems) or 'the request is inconsistent'}",
+        )
     name = f"cannot adopt {state.name!r}"
     ran = state.running or state.slots or state.sync or state.released or not state.active
     if ran or state.former_sectors is not None:
-        return f"{name}: it is described as one that has run in a cluster"
+        return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
     if not 0 <= change.events < EVENTS_MAX:
-        return f"{name}: its event count {change.events} is implausible"
+        return Reason(Code.INVALID, f"{name}: its event count {change.events} is implausible")
     if len(known) >= ARRAYS_MAX:
-        return f"{name}: the cluster has {len(known)} arrays already, no more than {ARRAYS_MAX}"
+        return Reason(
+            Code.LIMIT,
+            f"{name}: the cluster already has {len(known)} arrays; the limit is {ARRAYS_MAX}",
+        )
     for other in known:
         if other.uuid == state.uuid:
-            return f"{name}: an array with UUID {state.uuid} exists already"
+            return Reason(Code.CONFLICT, f"{name}: an array with UUID {state.uuid} already exists")
         if other.name == state.name:
-            return f"{name}: the name is taken by another array of this cluster; give --name"
+            return Reason(
+                Code.CONFLICT,
+                f"{name}: the name is taken by another array of this cluster; choose one with "
+                "--name",
+            )
         for member, path in zip(state.members, change.paths, strict=True):
             if other.member(member.device):
-                return f"{name}: {path} is a member of array {other.name} already"
+                return Reason(
+                    Code.CONFLICT, f"{name}: {path} is already a member of array {other.name}"
+                )
     return ""
 
 
@@ -60,14 +73,16 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
     going = state.sync is not None and state.sync.kind not in LOOKING
     if due is not None or going:
         kind = state.sync.kind if state.sync is not None and going else due
-        return (
-            f"{refused}: its members are not known to be equal, {kind} has to finish first "
-            f"(mdcadm --assemble {state.name} if it is stopped, then mdcadm --wait {state.name})"
+        return Reason(
+            Code.BUSY,
+            f"{refused}: its members may differ until the pending sync ({kind}) finishes; run "
+            f"mdcadm --assemble {state.name} if it is stopped, then mdcadm --wait {state.name}",
         )
     if state.degraded and not force:
-        return (
+        return Reason(
+            Code.NEEDS_FORCE,
             f"{refused}: it is degraded, {state.degraded} of {state.raid_disks} members are "
-            "missing; --add one and let it recover, or use --force"
+            "missing; --add one and let it recover, or use --force",
         )
     return replace(
         state,
@@ -86,4 +101,4 @@ def release_refusal(state: ArrayState, change: ArrayChange) -> str:
     """Why a change of a released array is refused ('' if it is not released, or can be made)."""
     if not state.released or Policy.ALLOWED_IF_RELEASED in policy_of(change):
         return ""
-    return f"{state.name} is being released: mdcadm --why tells what that waits for"
+    return f"{state.name} is being released; see mdcadm --why"

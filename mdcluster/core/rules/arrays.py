@@ -67,6 +67,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
 from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
@@ -92,7 +93,7 @@ class Refused:
     why: str
 
 
-INVALID = "refused, for it would leave a state that cannot be (please report this)"
+INVALID = "internal error: the change would produce an invalid state (please report this)"
 """Rather than end the writer, and the next one, by whoever asks: no change is to come this far."""
 
 
@@ -128,7 +129,9 @@ def apply_change(
     elif isinstance(change, AdoptArray):
         result = _adopt(state, change, context)
     elif state is None:
-        result = f"there is no array with UUID {change.array} in this cluster"
+        result = Reason(
+            Code.NOT_FOUND, f"there is no array with UUID {change.array} in this cluster"
+        )
     elif why := release_refusal(state, change) or _still_refusal(state, change):
         result = why
     else:
@@ -148,7 +151,7 @@ def apply_change(
 
 def _create(state: ArrayState | None, change: CreateArray, context: _Context) -> ArrayState | str:
     if state is not None:
-        return f"cannot create {change.name!r}: UUID {change.array} is array {state.name}"
+        return f"cannot create {change.name!r}: UUID {change.array} belongs to array {state.name}"
     problem = creation_problem(change, context.others, context.force)
     return problem or _with_runners(create(change), context.runners)
 
@@ -161,7 +164,7 @@ def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> A
 
 def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
-        return f"{state.name}: it runs already; make it read-only with --readonly"
+        return f"{state.name} is already running; use --readonly without --assemble"
     readonly = change.readonly or state.readonly
     fits = state.active and state.readonly == readonly
     started = state if fits else replace(state, active=True, readonly=readonly)
@@ -180,15 +183,15 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
 
 # --- still ---------------------------------------------------------------------------------------
 
-_BITS_FIRST = "the bits that dead nodes left behind are being resynced; try again when that is done"
+_BITS_FIRST = "a bitmap resync is running after a node failure; try again when it is done"
 
 
 def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
     if not (state.still and Policy.NEEDS_SYNC in policy_of(change)):
         return ""
     if state.readonly:
-        return f"{state.name} is read-only: nothing is copied in it; make it --readwrite first"
-    return f"{state.name} is paused: nothing is copied in it, and it keeps its shape; --resume it"
+        return f"{state.name} is read-only; run --readwrite first"
+    return f"{state.name} is paused; run --resume first"
 
 
 def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> ArrayState | str:
@@ -197,9 +200,11 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
     if not state.active:
         return f"{state.name} is stopped; start it with --assemble --readonly"
     if change.on and state.former_sectors is not None:
-        return f"{state.name}: not every node has its new size yet; try again"
+        return Reason(
+            Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
+        )
     if change.on and has_bits_of_others(state):
-        return f"{state.name}: cannot be made read-only now: {_BITS_FIRST}"
+        return Reason(Code.BUSY, f"{state.name}: cannot be made read-only now: {_BITS_FIRST}")
     return replace(state, readonly=change.on)
 
 
@@ -207,7 +212,7 @@ def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> Arra
     if change.on == (state.paused_s > 0):
         return state
     if change.on and has_bits_of_others(state):
-        return f"{state.name}: cannot be paused now: {_BITS_FIRST}"
+        return Reason(Code.BUSY, f"{state.name}: cannot be paused now: {_BITS_FIRST}")
     return replace(state, paused_s=max(change.now_s, 1) if change.on else 0)
 
 
@@ -234,18 +239,19 @@ def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
 def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
     """With a bitmap slot for this life: the lowest free index."""
     if not state.active:
-        return f"{state.name}: {life.node} cannot run it, it is stopped; --assemble it"
+        return f"{state.name}: {life.node} cannot join a stopped array; --assemble it"
     if state.slot_of(life) is not None and state.running:
-        return (
-            f"{state.name}: {life.node} cannot run it before the bits it left behind when it "
-            "was declared dead are resynced"
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: {life.node} cannot rejoin until its previous bitmap has been resynced",
         )
     state = replace(state, slots=tuple(_of_former(s) if s.life == life else s for s in state.slots))
     free = free_slots(state)
     if not free or len(state.running) >= NODES_MAX:
-        return (
-            f"{state.name}: no bitmap slot is free for {life.node}: all {_slots_max(state)} are in "
-            "use or wait for the resync of dead nodes"
+        return Reason(
+            Code.LIMIT,
+            f"{state.name}: no bitmap slot is free for {life.node}: all {_slots_max(state)} "
+            "are in use or awaiting a resync",
         )
     stay = state.stays + 1
     slots = sorted((*state.slots, Slot(free[0], life, stay=stay)), key=lambda slot: slot.index)
@@ -340,8 +346,8 @@ def _less(lives: tuple[Life, ...], gone: Life) -> tuple[Life, ...]:
 
 
 LAST_IS_LOST = (
-    "if it is gone for good: --stop and --forget the array, and --create it anew with "
-    "--assume-clean from an older copy, if there is one"
+    "if the disk is permanently lost, --stop and --forget the array, then --create it with "
+    "--assume-clean from an older copy, if you have one"
 )
 
 
@@ -352,10 +358,10 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     if member.state is MemberState.FAULTY:
         return state
     if not survives_without(state, change.device):
-        return (
-            f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync of "
-            "some data, the array would be failed; --add another member and let it recover first; "
-            f"{LAST_IS_LOST}"
+        return Reason(
+            Code.LAST_COPY,
+            f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync "
+            f"of some data; --add another member and let it recover first; {LAST_IS_LOST}",
         )
     # The bits tell what it misses only if it was equal to the others when it failed: what a life
     # was writing that was cut off, and ended, may have reached it alone, and no bit the others.
@@ -410,16 +416,17 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
     if present is not None:
         how = "--remove it first, or --re-add it" if present.state is MemberState.FAULTY else ""
         return (
-            f"{state.name}: cannot add {new.path}: it is a member already, {present.state.words}"
+            f"{state.name}: cannot add {new.path}: it is already a member ({present.state.words})"
             + (f"; {how}" if how else "")
         )
     if len(state.members) >= MEMBERS_MAX:
-        return (
-            f"{state.name}: cannot add {new.path}: it has {MEMBERS_MAX} members, the most an array "
-            "can have; --remove a faulty one or a spare first"
+        return Reason(
+            Code.LIMIT,
+            f"{state.name}: cannot add {new.path}: the array has the maximum of {MEMBERS_MAX} "
+            "members; --remove a faulty one or a spare first",
         )
     if problem := device_problem(new, state.used_sectors, context.others):
-        return f"{state.name}: cannot add it: {problem}"
+        return f"{state.name}: cannot add the device: {problem}"
     number = _free_number(state)
     spare = member_of(new, number, -1, MemberState.SPARE)
     return replace(
@@ -443,19 +450,21 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path} is not possible"
     if member is None:
-        return f"{refused}: it is not a member (any more); use --add"
+        return Reason(Code.NOT_FOUND, f"{refused}: it is not a member; use --add")
     if former is not None and len(state.members) >= MEMBERS_MAX:
-        return f"{refused}: the array has {MEMBERS_MAX} members; --remove one first"
+        return Reason(
+            Code.LIMIT, f"{refused}: the array has {MEMBERS_MAX} members; --remove one first"
+        )
     if member.state is not MemberState.FAULTY:
-        return f"{refused}: it is {member.state.words} already"
+        return f"{refused}: it is already {member.state.words}"
     if _spares_wait(state):
-        return f"{refused} now: {_BITS_FIRST}"
+        return Reason(Code.BUSY, f"{refused} now: {_BITS_FIRST}")
     vacant = vacant_roles(state)
     if not vacant:
         return f"{refused}: its role was taken over; --remove and --add it as a spare"
     if not member.by_bitmap:
         return (
-            f"{refused}: the bitmaps do not tell all that it has missed; --remove and --add it "
+            f"{refused}: the bitmaps do not cover all the writes it missed; --remove and --add it "
             "for a full recovery"
         )
     if former is not None:
@@ -470,7 +479,7 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
     if isinstance(new, str):
         return new
     if _spares_wait(state):
-        return f"{state.name}: cannot replace {change.device} now: {_BITS_FIRST}"
+        return Reason(Code.BUSY, f"{state.name}: cannot replace {change.device} now: {_BITS_FIRST}")
     return state if new in state.members else _with_recovering(state, new, new.role)
 
 
@@ -490,7 +499,9 @@ def has_bits_of_others(state: ArrayState) -> bool:
 
 
 def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
-    return f"{state.name}: cannot {verb} {device}: No such device in this array"
+    return Reason(
+        Code.NOT_FOUND, f"{state.name}: cannot {verb} {device}: No such device in this array"
+    )
 
 
 # --- what follows of itself ----------------------------------------------------------------------

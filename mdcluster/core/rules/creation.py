@@ -13,6 +13,7 @@ from mdcluster.core.model import (
     MemberState,
     NewMember,
 )
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import data_sets, pages_needed, redundant
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 
@@ -72,14 +73,17 @@ def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) 
     name = f"cannot create {change.name!r}"
     problem = name_problem(change.name) or name_problem(change.set_name or change.name)
     if problem := problem or _shape_problem(change, force):
-        yield f"{name}: {problem}"
+        yield prefixed(name, problem)
     if len(others) >= ARRAYS_MAX:
-        yield f"{name}: the cluster has {len(others)} arrays already, no more than {ARRAYS_MAX}"
+        yield Reason(
+            Code.LIMIT,
+            f"{name}: the cluster already has {len(others)} arrays; the limit is {ARRAYS_MAX}",
+        )
     if any(other.uuid == change.array for other in others):
-        yield f"{name}: an array with UUID {change.array} exists already"
+        yield f"{name}: an array with UUID {change.array} already exists"
     if problem := taken(change.name, others):
-        yield f"{name}: {problem}"
-    yield from (f"{name}: {problem}" for problem in _member_problems(change, others))
+        yield prefixed(name, problem)
+    yield from (prefixed(name, problem) for problem in _member_problems(change, others))
 
 
 def taken(name: str, others: Iterable[ArrayState]) -> str:
@@ -87,7 +91,10 @@ def taken(name: str, others: Iterable[ArrayState]) -> str:
     owner = next((other for other in others if other.name == name), None)
     if owner is None:
         return ""
-    return f"the name is taken by another array of this cluster{_idle(owner, ' its members')}"
+    return Reason(
+        Code.CONFLICT,
+        f"the name is taken by another array of this cluster{_idle(owner, ' its members')}",
+    )
 
 
 def _idle(state: ArrayState, what: str) -> str:
@@ -95,8 +102,8 @@ def _idle(state: ArrayState, what: str) -> str:
     if state.active:
         return ""
     return (
-        f", which is stopped; if it is not wanted any more, --zero-superblock{what}, or, if they "
-        "are gone for good, --forget it"
+        f", which is stopped; to destroy that array, --zero-superblock{what}, or --forget it if "
+        "its disks are permanently lost"
     )
 
 
@@ -105,12 +112,14 @@ def _shape_problem(change: CreateArray, force: bool) -> str:
     if problem := shape or bitmap_problem(change.bitmap_chunk_sectors):
         return problem
     if change.raid_disks == 1 and not force:
-        return "1 is an unusual number of raid devices, probably a mistake; --force if it is meant"
+        return Reason(
+            Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
+        )
     if not 0 < change.size_sectors <= SECTORS_MAX:
         return f"a component size of {change.size_sectors // 2}K is out of range"
     if change.chunk_sectors and change.size_sectors % change.chunk_sectors:
         return (
-            f"component size {change.size_sectors // 2}K is no multiple of the chunk size "
+            f"component size {change.size_sectors // 2}K is not a multiple of the chunk size "
             f"{change.chunk_sectors // 2}K"
         )
     return ""
@@ -118,7 +127,10 @@ def _shape_problem(change: CreateArray, force: bool) -> str:
 
 def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Iterator[str]:
     if len(change.members) > MEMBERS_MAX:
-        yield f"{len(change.members)} devices are more than the {MEMBERS_MAX} an array can have"
+        yield Reason(
+            Code.LIMIT,
+            f"{len(change.members)} devices given; an array can have at most {MEMBERS_MAX}",
+        )
     devices: set[DeviceId] = set()
     paths: set[str] = set()
     roles: set[int] = set()
@@ -134,16 +146,20 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
             yield problem
     for wanted in data_sets(change.level, change.layout, change.raid_disks):
         if not roles & wanted:
-            yield f"no device for the data of roles {sorted(wanted)}: name at least one of them"
+            yield (
+                f"roles {sorted(wanted)} hold the same data and are all missing; give a device "
+                "for at least one"
+            )
 
 
 def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
     """Why the device must not be erased ('' if no array has it as a member, in use or not)."""
     for state in arrays:
         if (member := state.member(device)) is not None:
-            return (
-                f"{path} is a member of array {state.name} ({member.state.words}): "
-                "--fail and --remove it there first, or --stop the array"
+            return Reason(
+                Code.CONFLICT,
+                f"{path} is a member of array {state.name} ({member.state.words}): --fail and "
+                "--remove it there first, or --stop the array",
             )
     return ""
 
@@ -152,7 +168,7 @@ def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayStat
     """Why the device cannot be a member of an array of this component size ('' if it can)."""
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
-        return f"{new.path} is a member of array {owner.name} already{_idle(owner, '')}"
+        return f"{new.path} is already a member of array {owner.name}{_idle(owner, '')}"
     if not 0 <= new.data_offset_sectors <= SECTORS_MAX or new.data_size_sectors > SECTORS_MAX:
         return f"{new.path}: data offset or size is out of range"
     missing = size_sectors - new.data_size_sectors

@@ -25,6 +25,7 @@ from mdcluster.core.model import (
     SyncKind,
     SyncPass,
 )
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import end_sectors, may_look, needs_sync, redundant
 from mdcluster.core.rules.replacement import retire
 from mdcluster.core.rules.statecheck import MISMATCHED_MAX
@@ -32,20 +33,28 @@ from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 
 def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if state.sync is not None:
-        return (
-            f"{state.name}: cannot begin {change.kind}: {state.sync.kind} {state.sync.serial} is "
-            "not finished"
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: another sync ({state.sync.kind}) is "
+            f"running; run mdcadm --wait {state.name} first",
         )
     if not state.active:
-        return f"{state.name}: cannot begin {change.kind}: the array is stopped"
-    if state.former_sectors is not None:
         return (
-            f"{state.name}: cannot begin {change.kind}: not every node has its new size yet; try "
-            "again"
+            f"{state.name}: cannot start {change.kind}: the array is stopped; --assemble it first"
+        )
+    if state.former_sectors is not None:
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: a resize has not reached every node "
+            "yet; try again",
         )
     recovering = _recovering(state)
     if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
-        return f"{state.name}: cannot begin {change.kind}: {recovering[0].device} recovers first"
+        return Reason(
+            Code.BUSY,
+            f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still "
+            "recovering; --wait for it",
+        )
     looks = 0 if may_look(state) else None
     starts = {
         SyncKind.BITMAP: 0 if any(slot.dirty for slot in state.slots) else None,
@@ -56,7 +65,7 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     }
     start = starts[change.kind]
     if start is None:
-        return f"{state.name}: cannot begin {change.kind}: {_why_no_pass(state, change)}"
+        return prefixed(f"{state.name}: cannot start {change.kind}", _why_no_pass(state, change))
     serial = state.last_serial + 1
     if change.kind in LOOKING:
         state = replace(state, mismatched_sectors=0)
@@ -68,16 +77,16 @@ def _why_no_pass(state: ArrayState, change: BeginSync) -> str:
     if change.kind not in LOOKING or not state.running:
         return "there is nothing to do" if state.running else "no node runs the array"
     if due is not None:
-        return f"{due} is due and goes first; --wait for it"
-    return "no data has two copies in sync, there is nothing to compare; --add a member"
+        return Reason(Code.BUSY, f"a sync ({due}) is pending; --wait for it")
+    return "the array has no redundancy, so there is nothing to compare; --add a member"
 
 
 def stop_looking(state: ArrayState) -> ArrayState | str:
     if state.sync is None or state.sync.kind in LOOKING:
         return without_looking(state)
     return (
-        f"{state.name}: {state.sync.kind} cannot be ended: its members are not equal before it is "
-        "complete"
+        f"{state.name}: cannot cancel {state.sync.kind}: the members differ until it is complete; "
+        "use --pause to suspend it"
     )
 
 
@@ -89,11 +98,11 @@ def without_looking(state: ArrayState) -> ArrayState:
 def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
     sync, position = state.sync, change.position_sectors
     if sync is None or sync.serial != change.serial:
-        return f"{state.name}: a checkpoint of pass {change.serial}, which does not run"
+        return f"{state.name}: checkpoint for sync {change.serial}, which is not running"
     if not sync.position_sectors <= position <= end_sectors(state):
         return (
-            f"{state.name}: a checkpoint goes forward, at most to the end: {position} is not "
-            f"within {sync.position_sectors} to {end_sectors(state)} sectors"
+            f"{state.name}: checkpoint {position} is not within {sync.position_sectors} to "
+            f"{end_sectors(state)} sectors"
         )
     if position == sync.position_sectors:
         return state
@@ -116,7 +125,7 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
     if sync is None and change.serial == state.last_serial:
         return state
     if sync is None or sync.serial != change.serial:
-        return f"{state.name}: the end of pass {change.serial}, which does not run"
+        return f"{state.name}: cannot end sync {change.serial}, which is not running"
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
     if sync.kind is not SyncKind.RECOVER:
         kept = tuple(s for s in state.slots if not (s.dirty and s.life in change.slots))

@@ -12,6 +12,7 @@ Rules of this file (as md's want_replacement):
 from dataclasses import replace
 
 from mdcluster.core.model import ArrayState, Member, MemberState, ReplaceMember
+from mdcluster.core.reasons import Code, Reason
 
 
 def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
@@ -19,19 +20,23 @@ def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
     refused = f"{state.name}: cannot replace {change.device}"
     old = state.member(change.device)
     if old is None:
-        return f"{refused}: No such device in this array"
+        return Reason(Code.NOT_FOUND, f"{refused}: No such device in this array")
     if old.state is not MemberState.IN_SYNC:
         return f"{refused}: it is {old.state}, only a member in sync can be replaced"
     present = _replacement_at(state, old.role)
     if present is not None:
         if change.by in (None, present.device):
             return present
-        return f"{refused}: {present.device} replaces it already; --fail that one first"
+        return f"{refused}: {present.device} is already replacing it; --fail that device first"
     spares = [m for m in state.members if m.state is MemberState.SPARE]
     if change.by is not None:
         spares = [m for m in spares if m.device == change.by]
     if not spares:
-        what = "there is no spare" if change.by is None else f"{change.by} is no spare of it"
+        what = (
+            "there is no spare"
+            if change.by is None
+            else f"{change.by} is not a spare of this array"
+        )
         return f"{refused}: {what}; --add one first"
     new = min(spares, key=lambda m: m.number)
     return replace(new, role=old.role, state=MemberState.RECOVERING, replacement=True)
@@ -59,5 +64,5 @@ def replacement_problem(state: ArrayState, member: Member) -> str:
         return f"a replacement that is {member.state}"
     same = [m for m in state.members if m.role == member.role and m is not member]
     if [m.state for m in same] != [MemberState.IN_SYNC]:
-        return f"replaces nobody in sync with role {member.role}"
+        return f"no in-sync member to replace in role {member.role}"
     return ""

@@ -26,6 +26,7 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SetSize,
 )
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.geometry import (
     SLOT_HEAD_BITS,
     needs_sync,
@@ -42,7 +43,7 @@ def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> Arra
         return state
     problem = _raid_disks_problem(state, wanted, force)
     if problem:
-        return f"{state.name}: cannot have {wanted} raid devices: {problem}"
+        return prefixed(f"{state.name}: cannot change to {wanted} raid devices", problem)
     ranks = {m.device: rank for rank, m in enumerate(_in_use(state))}
     members = tuple(replace(m, role=ranks.get(m.device, -1)) for m in state.members)
     removed = state.removed[-wanted:]
@@ -55,15 +56,20 @@ def _in_use(state: ArrayState) -> list[Member]:
 
 def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
     if state.level != 1:
-        return "the data of a raid10 would have to be moved, which is not done; create a new array"
+        return "raid10 cannot be reshaped; create a new array and copy the data"
     if problem := level_problem(state.level, state.layout, state.chunk_sectors, wanted):
         return problem
     if wanted == 1 and not force:
-        return "1 is an unusual number, probably a mistake; --force if it is meant"
+        return Reason(
+            Code.NEEDS_FORCE, "1 is an unusual number of raid devices; use --force if you mean it"
+        )
     if state.sync is not None:
         return _under_way(state)
     if any(m.replacement for m in state.members):
-        return "a member is being replaced; --wait for that, or --fail its replacement first"
+        return Reason(
+            Code.BUSY,
+            "a member is being replaced; --wait for that, or --fail its replacement first",
+        )
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return f"{', '.join(faulty)} is faulty; --remove it first"
@@ -76,7 +82,7 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
 def _under_way(state: ArrayState) -> str:
     assert state.sync is not None
     doing = "compared" if state.sync.kind in LOOKING else "copied"
-    return f"members are being {doing}; --wait for that"
+    return Reason(Code.BUSY, f"members are being {doing}; --wait for that")
 
 
 def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
@@ -85,7 +91,7 @@ def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
     if size == state.size_sectors:
         return state
     if problem := _size_problem(state, size):
-        return f"{state.name}: cannot use {size // 2}K of each member: {problem}"
+        return prefixed(f"{state.name}: cannot use {size // 2}K of each member", problem)
     changed = replace(state, size_sectors=size, former_sectors=state.size_sectors)
     return changed if size < state.size_sectors else _with_room(changed, state)
 
@@ -104,23 +110,27 @@ def _size_problem(state: ArrayState, size: int) -> str:
     if state.sync is not None:
         return _under_way(state)
     if (due := needs_sync(state)) is not None:
-        return f"{due} is due and goes first; --wait for it"
+        return Reason(Code.BUSY, f"a sync ({due}) is pending; --wait for it")
     if state.former_sectors is not None:
-        return "not every node has the size of the change before; try again"
+        return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
     grain = state.chunk_sectors or 8
     if not grain <= size <= SECTORS_MAX or size % grain:
-        return f"it is out of range (from {grain // 2}K on) or no multiple of {grain // 2}K"
+        return Reason(
+            Code.INVALID,
+            f"the size is out of range (minimum {grain // 2}K) or not a multiple of {grain // 2}K",
+        )
     least = min(state.members, key=lambda m: m.data_size_sectors)
     if least.data_size_sectors < size:
         return (
-            f"{least.device} has room for {least.data_size_sectors // grain * grain // 2}K, as it "
-            "was added; put a larger one in its place first"
+            f"{least.device} had room for {least.data_size_sectors // grain * grain // 2}K when "
+            "it was added; replace it with a larger device first"
         )
     limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
     if size > limit:
-        return (
-            f"its bitmap slots reach up to {limit // 2}K (each bit stands for "
-            f"{state.bitmap_chunk_sectors // 2}K); use that, or create a new array"
+        return Reason(
+            Code.LIMIT,
+            f"the bitmaps cover at most {limit // 2}K (bitmap chunk "
+            f"{state.bitmap_chunk_sectors // 2}K); use that size, or create a new array",
         )
     return ""
 

@@ -46,11 +46,11 @@ _T = TypeVar("_T")
 def name_problem(name: str) -> str:
     """Why an array cannot have this name ('' if it can); it becomes a file name."""
     if not name or len(name) > NAME_MAX:
-        return f"an array's name has 1 to {NAME_MAX} characters, not {len(name)}"
+        return f"an array name must have 1 to {NAME_MAX} characters, not {len(name)}"
     if not all(c.isascii() and (c.isalnum() or c in _NAME_MARKS) for c in name):
-        return "an array's name has letters, digits and . _ - + : only"
+        return "an array name may contain only letters, digits and . _ - + :"
     if name[0] in ".-":
-        return "an array's name does not begin with '.' or '-'"
+        return "an array name must not begin with '.' or '-'"
     return ""
 
 
@@ -73,10 +73,7 @@ def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) 
 def _layout_problem(layout: int, raid_disks: int) -> str:
     if layout >> 17 == 0 and (layout >> 8 & 0xFF) > 1:
         kind = "offset" if layout >> 16 & 1 else "far"
-        return (
-            f"raid10 layout {kind} is refused: where its copies lie is not proven yet for windows "
-            "and holds; use near=2"
-        )
+        return f"raid10 layout {kind} is not supported in a cluster; use near=2"
     if layout >> 8 != 1:
         return f"raid10 layout {layout:#x} is not supported: use near=2 (n2)"
     return f"raid10 layout near={layout & 0xFF}: {raid_disks} devices take 2 to {raid_disks} copies"
@@ -89,7 +86,7 @@ def _power_of_two(value: int, least: int) -> bool:
 def bitmap_problem(bitmap_chunk_sectors: int) -> str:
     if _power_of_two(bitmap_chunk_sectors, CHUNK_MIN_SECTORS):
         return ""
-    return f"bitmap chunk of {bitmap_chunk_sectors} sectors: takes a power of two of 4K or more"
+    return f"bitmap chunk of {bitmap_chunk_sectors} sectors: must be a power of two of 4K or more"
 
 
 def validate(state: ArrayState) -> list[str]:
@@ -109,15 +106,18 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
     if not 0 < state.size_sectors <= SECTORS_MAX:
         yield f"component size {state.size_sectors} sectors is out of range"
     if state.chunk_sectors and state.size_sectors % state.chunk_sectors:
-        yield f"component size {state.size_sectors} is no multiple of the chunk size"
+        yield f"component size {state.size_sectors} is not a multiple of the chunk size"
     if state.resync_sectors is not None and not 0 <= state.resync_sectors <= end_sectors(state):
         yield f"resync position {state.resync_sectors} lies outside of the array"
     if state.former_sectors is not None and not (
         0 < state.former_sectors <= SECTORS_MAX and state.former_sectors != state.size_sectors
     ):
-        yield f"component size {state.former_sectors} of before does not fit {state.size_sectors}"
+        yield (
+            f"previous component size {state.former_sectors} is inconsistent with "
+            f"{state.size_sectors}"
+        )
     if state.used_sectors > size_limit_sectors(state):
-        yield f"its bitmap slots reach up to {size_limit_sectors(state)} sectors of each member"
+        yield f"the bitmaps cover at most {size_limit_sectors(state)} sectors of each member"
     if not 0 <= state.mismatched_sectors <= MISMATCHED_MAX:
         yield f"{state.mismatched_sectors} mismatched sectors are out of range"
 
@@ -140,7 +140,7 @@ def _member_problems(state: ArrayState) -> Iterator[str]:
         yield f"{len(state.removed)} removed members that may be re-added"
     for member in state.removed:
         if member.state is not MemberState.FAULTY or not member.by_bitmap:
-            yield f"removed member {member.device}: no bitmap tells what it misses"
+            yield f"removed member {member.device}: no bitmap covers the writes it missed"
         yield from (f"removed {member.device}: {why}" for why in _one_member(state, member))
     held = frozenset(m.role for m in state.in_sync)
     for roles in data_sets(state.level, state.layout, state.raid_disks):
@@ -151,7 +151,7 @@ def _member_problems(state: ArrayState) -> Iterator[str]:
 def _one_member(state: ArrayState, member: Member) -> Iterator[str]:
     in_role = member.state in (MemberState.IN_SYNC, MemberState.RECOVERING)
     if not 0 <= member.number < state.next_number:
-        yield f"device number {member.number} was not given out yet"
+        yield f"device number {member.number} has not been allocated"
     if in_role != (0 <= member.role < state.raid_disks) or member.role < -1:
         yield f"role {member.role} does not fit a member that is {member.state}"
     if member.data_size_sectors < state.used_sectors:
@@ -168,7 +168,7 @@ def _one_member(state: ArrayState, member: Member) -> Iterator[str]:
 
 
 def _run_problems(state: ArrayState) -> Iterator[str]:
-    yield from _twice("running life", state.running)
+    yield from _twice("running incarnation", state.running)
     if len(state.running) > NODES_MAX:
         yield f"{len(state.running)} nodes run it, more than {NODES_MAX}"
     if state.readonly and not state.active:
@@ -178,7 +178,7 @@ def _run_problems(state: ArrayState) -> Iterator[str]:
     if state.running and not state.active:
         yield "it is stopped, yet some nodes run it"
     if state.released_at != ZERO and not state.released:
-        yield "it was not released, yet it has the stamp of that"
+        yield "it is not released, yet has a release version"
     if state.released and (state.active or state.slots):
         yield "it is released, yet the cluster uses it"
     yield from _slot_problems(state)
@@ -191,7 +191,7 @@ def _run_problems(state: ArrayState) -> Iterator[str]:
 
 def _slot_problems(state: ArrayState) -> Iterator[str]:
     yield from _twice("slot index", (slot.index for slot in state.slots))
-    yield from _twice("slot of life", (slot.life for slot in state.slots))
+    yield from _twice("slot of incarnation", (slot.life for slot in state.slots))
     yield from _twice("kept slot", state.kept_slots)
     if not 1 <= state.slot_count <= AREA_SLOTS_MAX:
         yield f"{state.slot_count} bitmap slots: there are 1 to {AREA_SLOTS_MAX}"
@@ -199,12 +199,15 @@ def _slot_problems(state: ArrayState) -> Iterator[str]:
         if not 0 <= slot.index < min(SLOTS_MAX, state.slot_count):
             yield f"slot index {slot.index} is out of range"
         if slot.dirty == (slot.life in state.running):
-            yield f"slot {slot.index}: {'dirty' if slot.dirty else 'in use'}, which its life is not"
+            yield (
+                f"slot {slot.index} is {'dirty' if slot.dirty else 'in use'}, which contradicts "
+                "the list of running nodes"
+            )
     for index in state.kept_slots:
         if not 0 <= index < min(SLOTS_MAX, state.slot_count):
             yield f"kept slot {index} is out of range"
         if any(slot.index == index and not slot.dirty for slot in state.slots):
-            yield f"slot {index} is in use, though a member that is away may have bits there"
+            yield f"slot {index} is in use, but is reserved for the re-add of a failed member"
 
 
 def _sync_problems(state: ArrayState) -> Iterator[str]:
@@ -212,11 +215,11 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
     if sync is None:
         return
     if state.former_sectors is not None:
-        yield f"pass {sync.serial}, though not every node has the new size"
+        yield f"sync {sync.serial} runs during a resize"
     if state.still:
-        yield f"pass {sync.serial}, though it is paused or read-only"
+        yield f"sync {sync.serial} runs while the array is paused or read-only"
     if sync.serial != state.last_serial:
-        yield f"pass {sync.serial} is not the last one, {state.last_serial}"
+        yield f"sync {sync.serial} is not the latest, {state.last_serial}"
     if not 0 <= sync.position_sectors <= end_sectors(state):
         yield f"checkpoint {sync.position_sectors} lies outside of the array"
     premise = {
@@ -227,14 +230,14 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
         SyncKind.REPAIR: may_look(state),
     }
     if premise[SyncKind.RECOVER] and sync.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
-        yield f"a pass of kind {sync.kind} while a member recovers"
+        yield f"a sync of kind {sync.kind} while a member recovers"
     if not premise[sync.kind]:
-        yield f"a pass of kind {sync.kind} that has nothing to do"
+        yield f"a sync of kind {sync.kind} that has nothing to do"
 
 
 def _twice(what: str, values: Iterable[_T]) -> Iterator[str]:
     seen: set[_T] = set()
     for value in values:
         if value in seen:
-            yield f"{what} {value} is there twice"
+            yield f"{what} {value} occurs twice"
         seen.add(value)

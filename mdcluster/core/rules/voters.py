@@ -24,6 +24,7 @@ from mdcluster.core.model import (
     Voter,
     VoterChange,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused
 
 
@@ -54,7 +55,12 @@ def _add(state: ClusterState, change: AddVoter) -> ClusterState | Refused:
     if present is not None:
         return _with(state, replace(present, priority=change.priority))
     if len(state.voters) >= NODES_MAX:
-        return Refused(f"cannot add {change.name}: {NODES_MAX} voters are the most there can be")
+        return Refused(
+            Reason(
+                Code.LIMIT,
+                f"cannot add {change.name}: a cluster can have at most {NODES_MAX} voters",
+            )
+        )
     voters = (*state.voters, Voter(change.name, None, change.priority))
     return replace(state, voters=voters)
 
@@ -70,18 +76,20 @@ def _remove(state: ClusterState, change: RemoveVoter) -> ClusterState | Refused:
 def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
     voter = state.named(change.name)
     if voter is None:
-        return Refused(f"cannot bind {change.node}: there is no voter {change.name}")
+        return Refused(
+            Reason(Code.NOT_FOUND, f"cannot bind {change.node}: there is no voter {change.name}")
+        )
     if voter.node == change.node:
         return state
     elsewhere = state.voter(change.node)
     if elsewhere is not None:
         return Refused(
-            f"cannot bind {change.node} to {change.name}: it is {elsewhere.name} already"
+            f"cannot bind {change.node} to {change.name}: it is already voter {elsewhere.name}"
         )
     if voter.node is not None and not change.replace:
         return Refused(
-            f"{change.name} is bound to {voter.node}; if that node's state directory is lost for "
-            f"good, re-admit it with 'mdcadm --admit {change.name}'"
+            f"{change.name} is bound to {voter.node}; if that node's state directory is "
+            f"permanently lost, re-admit it with 'mdcadm --admit {change.name}'"
         )
     if voter.node is not None:
         return _unbind(state, voter)
@@ -91,7 +99,7 @@ def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
 def _unbind(state: ClusterState, voter: Voter) -> ClusterState | Refused:
     """A re-admission is two changes: the old node goes, then the new one is bound when seen."""
     if sum(v.node is not None for v in state.voters) == 1:
-        return Refused(f"cannot re-admit {voter.name}: it is the only voter there is")
+        return Refused(f"cannot re-admit {voter.name}: it is the only voter")
     return _with(state, replace(voter, node=None))
 
 

@@ -206,8 +206,10 @@ def test_all_mistakes_at_once() -> None:
 def test_unsafe_timings_are_refused() -> None:
     found = mistakes("[log]\n[timing]\nlease_ms = 200\nsuspect_ms = 100\n")
     assert len(found) == 2
-    assert found[0].startswith("2:2: lease survives two lost rounds: 3 x heartbeat_ms = 750 <= ")
-    assert found[1].startswith("2:2: suspicion is not nervous: ")
+    assert found[0].startswith(
+        "2:2: lease survives two lost heartbeats: 3 x heartbeat_ms = 750 <= "
+    )
+    assert found[1].startswith("2:2: suspicion tolerates a lost heartbeat: ")
 
 
 def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:

@@ -60,11 +60,14 @@ def test_adopted_it_runs_on_all_that_have_proved_it() -> None:
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        (plain(uuid=ArrayId("other")), "described wrongly"),
-        (replace(plain(), paths=("/dev/a",)), "described wrongly"),
+        (plain(uuid=ArrayId("other")), "is inconsistent"),
+        (replace(plain(), paths=("/dev/a",)), "is inconsistent"),
         (plain(raid_disks=0), "takes 1 to"),
-        (plain(running=LIVES, slots=tuple(map(Slot, range(3), LIVES))), "has run in a cluster"),
-        (plain(released=True, active=False), "has run in a cluster"),
+        (
+            plain(running=LIVES, slots=tuple(map(Slot, range(3), LIVES))),
+            "the request does not describe a plain md array",
+        ),
+        (plain(released=True, active=False), "the request does not describe a plain md array"),
         (replace(plain(), events=EVENTS_MAX), "implausible"),
         (replace(plain(), events=-1), "implausible"),
     ],
@@ -75,11 +78,11 @@ def test_what_is_no_plain_array_is_refused(change: AdoptArray, why: str) -> None
 
 
 def test_names_uuids_and_devices_are_unique() -> None:
-    assert "exists already" in refusal(running(), plain())
+    assert "already exists" in refusal(running(), plain())
     other = replace(running(), uuid=ArrayId("x"))
     assert "the name is taken" in adoption_problem(plain(), (other,))
     other = replace(other, name="y")
-    assert "/dev/a is a member of array y already" in adoption_problem(plain(), (other,))
+    assert "/dev/a is already a member of array y" in adoption_problem(plain(), (other,))
 
 
 def test_an_array_has_as_many_slots_as_its_area() -> None:
@@ -113,10 +116,10 @@ def test_a_stopped_array_is_released_as_well() -> None:
 
 def test_only_equal_copies_are_released() -> None:
     unequal = after(None, plain(resync_sectors=0), runners=LIVES)
-    assert "resync has to finish first" in refusal(unequal, ReleaseArray(ARRAY), force=True)
+    assert "sync (resync) finishes" in refusal(unequal, ReleaseArray(ARRAY), force=True)
     state = running()
     dirty = replace(state, running=LIVES[1:], slots=(Slot(0, LIVES[0], True), *state.slots[1:]))
-    assert "bitmap has to finish first" in refusal(dirty, ReleaseArray(ARRAY), force=True)
+    assert "sync (bitmap) finishes" in refusal(dirty, ReleaseArray(ARRAY), force=True)
     degraded = after(state, FailMember(ARRAY, state.members[1].device, "x"))
     assert "1 of 2 members are missing" in refusal(degraded, ReleaseArray(ARRAY))
     forced = apply_change(degraded, ReleaseArray(ARRAY), others=(), force=True)

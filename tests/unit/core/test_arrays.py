@@ -125,7 +125,7 @@ def test_create_with_a_missing_role_has_nothing_to_resync_and_takes_the_spare() 
         ({"name": ""}, "1 to 32 characters"),
         ({"name": "x" * 33}, "1 to 32 characters"),
         ({"name": "a/b"}, "letters, digits"),
-        ({"name": ".."}, "does not begin"),
+        ({"name": ".."}, "must not begin"),
         ({"level": 5}, "level 5 is not supported"),
         ({"raid_disks": 0}, "raid devices, not 0"),
         ({"raid_disks": 33}, "raid devices, not 33"),
@@ -138,7 +138,7 @@ def test_create_with_a_missing_role_has_nothing_to_resync_and_takes_the_spare() 
         ({"members": (new(A, 0), replace(new(B, 1), path="/dev/dev-a"))}, "named twice"),
         ({"members": (new(A, 0), new(B, 0))}, "role 0 is taken"),
         ({"members": (new(A, 0), new(B, 2))}, "role 2 is taken or out of range"),
-        ({"members": (new(A), new(B))}, "no device for the data of roles [0, 1]"),
+        ({"members": (new(A), new(B))}, "roles [0, 1]"),
         ({"members": (new(A, 0), replace(new(B, 1), data_offset_sectors=-1))}, "out of range"),
     ],
 )
@@ -150,14 +150,14 @@ def test_create_is_refused(broken: dict[str, Any], words: str) -> None:
 @pytest.mark.parametrize(
     ("broken", "words"),
     [
-        ({"layout": 0x201}, "layout far is refused"),
-        ({"layout": 0x10201}, "layout offset is refused"),
+        ({"layout": 0x201}, "layout far is not supported"),
+        ({"layout": 0x10201}, "layout offset is not supported"),
         ({"layout": 0x101}, "layout near=1: 4 devices take 2 to 4 copies"),
         ({"layout": 0x105}, "layout near=5: 4 devices take 2 to 4 copies"),
         ({"chunk_sectors": 0}, "power of two"),
         ({"chunk_sectors": 4}, "power of two"),
         ({"chunk_sectors": 24}, "power of two"),
-        ({"size_sectors": 64 * MIB - 8}, "no multiple of the chunk"),
+        ({"size_sectors": 64 * MIB - 8}, "not a multiple of the chunk"),
         ({"raid_disks": 1}, "2 to 32 raid devices"),
         ({"members": (new(A, 0), new(B, 1), new(C))}, "roles [2, 3]"),
     ],
@@ -186,12 +186,12 @@ def test_names_uuids_and_devices_are_unique_over_the_cluster() -> None:
     fresh = create_change(new(C, 0), new(D, 1))
     assert isinstance(apply_change(None, fresh, others=(other,)), ArrayState)
     assert "name is taken" in why(replace(fresh, name="md1"), other)
-    assert "UUID a1 exists" in why(replace(fresh, array=ArrayId("a1")), other)
-    assert "/dev/dev-a is a member of array md1" in why(create_change(), other)
+    assert "UUID a1 already exists" in why(replace(fresh, array=ArrayId("a1")), other)
+    assert "/dev/dev-a is already a member of array md1" in why(create_change(), other)
     full = [replace(other, uuid=ArrayId(f"x{i}"), name=f"x{i}") for i in range(ARRAYS_MAX)]
-    assert f"no more than {ARRAYS_MAX}" in why(fresh, *full)
+    assert f"the limit is {ARRAYS_MAX}" in why(fresh, *full)
     added = apply_change(mirror(), AddMember(ARRAY, new(A)), others=(other,))
-    assert isinstance(added, Refused) and "a member already" in added.why
+    assert isinstance(added, Refused) and "already a member" in added.why
     two = replace(mirror(), members=mirror().members[:2])
     foreign = replace(other, members=(replace(other.members[0], device=E),))
     taken = apply_change(two, AddMember(ARRAY, new(E)), others=(foreign,))
@@ -199,7 +199,7 @@ def test_names_uuids_and_devices_are_unique_over_the_cluster() -> None:
 
 
 def test_create_over_an_existing_array_is_refused() -> None:
-    assert "is array md0" in refusal(mirror(), create_change())
+    assert "belongs to array md0" in refusal(mirror(), create_change())
 
 
 def test_changes_of_no_array_are_refused() -> None:
@@ -255,7 +255,7 @@ def test_a_failed_recovering_member_is_faulty_and_the_next_spare_follows() -> No
     state = change(mirror(spares=2), fail(A), fail(C))
     assert state_of(state, C) is MemberState.FAULTY
     assert state_of(state, D) is MemberState.RECOVERING
-    assert "do not tell all" in refusal(change(state, fail(D)), re_add(C))
+    assert "do not cover all" in refusal(change(state, fail(D)), re_add(C))
 
 
 def test_a_failed_spare_is_faulty() -> None:
@@ -302,7 +302,7 @@ def test_numbers_out_of_room_are_taken_where_free() -> None:
 def test_add_is_refused() -> None:
     state = change(mirror(), fail(A))
     assert "--re-add it" in refusal(state, AddMember(ARRAY, new(A)))
-    assert "member already, in sync" in refusal(state, AddMember(ARRAY, new(B)))
+    assert "already a member (in sync)" in refusal(state, AddMember(ARRAY, new(B)))
     assert "1024K missing" in refusal(state, AddMember(ARRAY, new(C, size_sectors=63 * MIB)))
     many = mirror()
     for i in range(30):
@@ -327,8 +327,8 @@ def test_what_a_member_shows_when_it_fails_is_on_record() -> None:
 
 def test_re_add_is_refused() -> None:
     assert "use --add" in refusal(mirror(), re_add(C))
-    assert "in sync already" in refusal(mirror(), re_add(A))
-    assert "spare already" in refusal(mirror(spares=1), re_add(C))
+    assert "already in sync" in refusal(mirror(), re_add(A))
+    assert "already spare" in refusal(mirror(spares=1), re_add(C))
     assert "taken over" in refusal(change(mirror(spares=1), fail(A)), re_add(A))
     spare = change(mirror(spares=1), RemoveMember(ARRAY, C))
     assert "use --add" in refusal(spare, re_add(C))
@@ -344,14 +344,14 @@ def test_a_removed_member_may_be_re_added_while_its_role_is_vacant() -> None:
 
 def test_what_fails_while_it_recovers_may_have_what_no_bit_tells() -> None:
     back = change(mirror(), fail(A), re_add(A), fail(A))
-    assert "do not tell all" in refusal(back, re_add(A))
+    assert "do not cover all" in refusal(back, re_add(A))
     assert change(back, RemoveMember(ARRAY, A)).removed == ()
 
 
 def test_so_may_what_was_faulty_when_a_life_ended_beside_one_copy() -> None:
     failed = change(mirror(), fail(A))
     ended = change(failed, EndLife(ARRAY, failed.running[0]))
-    assert "do not tell all" in refusal(ended, re_add(A))
+    assert "do not cover all" in refusal(ended, re_add(A))
     three = change(mirror(raid_disks=3), fail(A))
     ended = change(three, EndLife(ARRAY, three.running[0]))
     assert ended.former(A) is None and state_of(change(ended, re_add(A)), A) is not None
@@ -387,7 +387,7 @@ def test_the_slot_of_who_leaves_is_kept_for_a_removed_member() -> None:
 def test_no_re_add_by_bitmap_after_bits_may_have_been_cleared() -> None:
     state = syncing(change(mirror(spares=1), fail(A)), SyncKind.RECOVER)
     state = change(state, EndSync(ARRAY, 1), fail(C))
-    assert "do not tell all" in refusal(state, re_add(A))
+    assert "do not cover all" in refusal(state, re_add(A))
     assert state_of(change(state, re_add(C)), C) is MemberState.RECOVERING
 
 
@@ -395,17 +395,17 @@ def test_no_re_add_by_bitmap_once_a_spare_was_written_in_its_place() -> None:
     """While it recovers, no write misses a role: md clears the bits of what A does not have."""
     state = change(mirror(spares=1), fail(A))
     assert state_of(state, C) is MemberState.RECOVERING
-    assert "do not tell all" in refusal(change(state, fail(C)), re_add(A))
+    assert "do not cover all" in refusal(change(state, fail(C)), re_add(A))
 
 
 def test_no_re_add_by_bitmap_of_a_member_that_md_has_rewritten() -> None:
     state = change(mirror(), FailMember(ARRAY, A, "read errors", rewritten=True))
-    assert "do not tell all" in refusal(state, re_add(A))
+    assert "do not cover all" in refusal(state, re_add(A))
 
 
 def test_no_re_add_by_bitmap_of_a_member_that_failed_before_it_was_equal() -> None:
     state = change(mirror(raid_disks=3, clean=False), fail(A))
-    assert "do not tell all" in refusal(state, re_add(A))
+    assert "do not cover all" in refusal(state, re_add(A))
 
 
 def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
@@ -413,8 +413,8 @@ def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
     back = change(state, re_add(B)).member(B)
     assert back is not None and back.role == 1
     two = change(state, fail(D))
-    assert "do not tell all" in refusal(two, re_add(B))
-    assert "do not tell all" in refusal(two, re_add(D))
+    assert "do not cover all" in refusal(two, re_add(B))
+    assert "do not cover all" in refusal(two, re_add(D))
 
 
 # --- who runs it -------------------------------------------------------------------------------
@@ -441,7 +441,7 @@ def test_a_missing_member_keeps_no_node_out() -> None:
     state = without_a_member_after_a_power_cut(slots=4)
     joined = change(state, JoinRunner(ARRAY, N1))
     assert N1 in joined.running and joined.kept_slots == ()
-    assert "do not tell all" in refusal(joined, re_add(B))
+    assert "do not cover all" in refusal(joined, re_add(B))
 
 
 def test_while_a_member_recovers_by_the_bitmap_its_slots_are_not_given_out() -> None:
@@ -476,7 +476,7 @@ def test_what_fails_as_a_node_dies_is_not_re_added_by_bitmap(order: int) -> None
     """The dead node's last write may be on the member that failed, and on no other."""
     both: list[ArrayChange] = [FailMember(ARRAY, B, "gone", N1.node), EndLife(ARRAY, N2)]
     state = change(mirror(N1, N2), *both[::order])
-    assert "do not tell all" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
+    assert "do not cover all" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
 
 
 def lives(boot: str) -> tuple[Life, ...]:
@@ -516,7 +516,7 @@ def test_an_array_that_waits_for_its_members_can_be_started_read_only() -> None:
     assert state.active and not state.running
     started = change(state, StartArray(ARRAY, readonly=True), runners=(N1,))
     assert started.readonly and started.running == (N1,)
-    assert "it runs already" in refusal(mirror(N1), StartArray(ARRAY, readonly=True))
+    assert "is already running" in refusal(mirror(N1), StartArray(ARRAY, readonly=True))
 
 
 def test_an_array_starts_on_as_many_nodes_as_there_are_slots() -> None:
@@ -538,7 +538,7 @@ def test_a_life_that_ends_leaves_a_dirty_slot() -> None:
     assert needs_sync(state) is SyncKind.BITMAP
     assert apply_change(state, EndLife(ARRAY, N2), others=()) is state
     assert apply_change(state, EndLife(ARRAY, N4), others=()) is state
-    assert "declared dead" in refusal(state, JoinRunner(ARRAY, N2))
+    assert "until its previous bitmap" in refusal(state, JoinRunner(ARRAY, N2))
 
 
 def test_a_life_that_leaves_in_order_leaves_nothing() -> None:
@@ -617,7 +617,7 @@ def test_a_resync_begins_moves_and_ends() -> None:
 
 def test_one_pass_at_a_time_and_only_with_something_to_do() -> None:
     state = syncing(mirror(clean=False), SyncKind.RESYNC)
-    assert "not finished" in refusal(state, BeginSync(ARRAY, SyncKind.RESYNC))
+    assert "another sync" in refusal(state, BeginSync(ARRAY, SyncKind.RESYNC))
     for kind in (SyncKind.RESYNC, SyncKind.RECOVER, SyncKind.BITMAP):
         assert "nothing to do" in refusal(mirror(), BeginSync(ARRAY, kind))
 
@@ -638,11 +638,13 @@ def test_what_a_check_finds_is_kept(kind: SyncKind) -> None:
 
 def test_a_check_needs_two_copies_and_nothing_due() -> None:
     check = BeginSync(ARRAY, SyncKind.CHECK)
-    assert "resync is due" in refusal(mirror(clean=False), check)
-    assert "bitmap is due" in refusal(change(mirror(), EndLife(ARRAY, N3)), check)
-    assert "dev-c recovers first" in refusal(change(mirror(spares=1), fail(A)), check)
-    assert "two copies" in refusal(change(mirror(), fail(A)), check)
-    assert "not finished" in refusal(syncing(mirror(), SyncKind.CHECK), check)
+    assert "(resync) is pending" in refusal(mirror(clean=False), check)
+    assert "(bitmap) is pending" in refusal(change(mirror(), EndLife(ARRAY, N3)), check)
+    assert "dev-c is still recovering; --wait for it" in refusal(
+        change(mirror(spares=1), fail(A)), check
+    )
+    assert "redundancy" in refusal(change(mirror(), fail(A)), check)
+    assert "another sync" in refusal(syncing(mirror(), SyncKind.CHECK), check)
     assert "stopped" in refusal(change(mirror(), StopArray(ARRAY)), check)
     alone = change(mirror(N1), LeaveRunner(ARRAY, N1))
     assert "no node runs" in refusal(alone, check)
@@ -670,16 +672,16 @@ def test_a_check_gives_way(gives_way: ArrayChange) -> None:
 def test_only_a_check_can_be_told_to_end() -> None:
     idle = StopLooking(ARRAY)
     assert apply_change(mirror(), idle, others=()) == mirror()
-    assert "cannot be ended" in refusal(syncing(mirror(clean=False), SyncKind.RESYNC), idle)
+    assert "cannot cancel" in refusal(syncing(mirror(clean=False), SyncKind.RESYNC), idle)
 
 
 def test_checkpoints_go_forward_in_their_own_pass_only() -> None:
     state = change(syncing(mirror(clean=False), SyncKind.RESYNC), Checkpoint(ARRAY, 1, MIB))
-    assert "forward" in refusal(state, Checkpoint(ARRAY, 1, MIB - 1))
-    assert "forward" in refusal(state, Checkpoint(ARRAY, 1, 65 * MIB))
-    assert "does not run" in refusal(state, Checkpoint(ARRAY, 2, 2 * MIB))
-    assert "does not run" in refusal(state, EndSync(ARRAY, 2))
-    assert "does not run" in refusal(mirror(), Checkpoint(ARRAY, 1, 0))
+    assert "is not within" in refusal(state, Checkpoint(ARRAY, 1, MIB - 1))
+    assert "is not within" in refusal(state, Checkpoint(ARRAY, 1, 65 * MIB))
+    assert "is not running" in refusal(state, Checkpoint(ARRAY, 2, 2 * MIB))
+    assert "is not running" in refusal(state, EndSync(ARRAY, 2))
+    assert "is not running" in refusal(mirror(), Checkpoint(ARRAY, 1, 0))
 
 
 def test_a_recovery_moves_its_members_and_takes_them_in() -> None:
@@ -793,7 +795,9 @@ def test_bits_of_dead_lives_then_recoveries_then_a_resync() -> None:
     reads may go to another member."""
     state = change(mirror(raid_disks=3, spares=1, clean=False), fail(A), EndLife(ARRAY, N2))
     assert needs_sync(state) is SyncKind.BITMAP
-    assert "dev-d recovers first" in refusal(state, BeginSync(ARRAY, SyncKind.RESYNC))
+    assert "dev-d is still recovering; --wait for it" in refusal(
+        state, BeginSync(ARRAY, SyncKind.RESYNC)
+    )
     state = change(syncing(state, SyncKind.BITMAP), EndSync(ARRAY, 1, (N2,)))
     assert needs_sync(state) is SyncKind.RECOVER
     state = change(syncing(state, SyncKind.RECOVER), EndSync(ARRAY, 2))
@@ -827,7 +831,7 @@ def test_nothing_recovers_while_bits_of_dead_lives_are_resynced() -> None:
     state = syncing(change(mirror(raid_disks=3), EndLife(ARRAY, N2)), SyncKind.BITMAP)
     state = change(state, fail(A), AddMember(ARRAY, new(D)))
     assert state.sync is not None and state.members[-1].state is MemberState.SPARE
-    assert "try again when that is done" in refusal(state, re_add(A))
+    assert "try again when it is done" in refusal(state, re_add(A))
     state = change(state, EndSync(ARRAY, 1, (N2,)))
     assert needs_sync(state) is SyncKind.RECOVER
 
@@ -838,7 +842,7 @@ def test_bits_of_dead_lives_are_resynced_before_an_array_is_still(still: ArrayCh
     state = change(mirror(), EndLife(ARRAY, N2))
     assert change(state, still).still  # nobody has touched the slot yet
     state = syncing(state, SyncKind.BITMAP)
-    assert "try again when that is done" in refusal(state, still)
+    assert "try again when it is done" in refusal(state, still)
     assert change(state, EndSync(ARRAY, 1, (N2,)), still).still
 
 

@@ -102,8 +102,8 @@ def test_the_other_member_is_not_the_last_copy_while_the_old_one_is_there() -> N
         (mirror(), ReplaceMember(ARRAY, A), "there is no spare; --add one first"),
         (mirror(spares=1), ReplaceMember(ARRAY, D), "No such device"),
         (mirror(spares=1), ReplaceMember(ARRAY, C), "it is spare, only a member in sync"),
-        (mirror(spares=1), ReplaceMember(ARRAY, A, B), "dev-b is no spare of it"),
-        (replacing(), ReplaceMember(ARRAY, B, A), "dev-c replaces it already"),
+        (mirror(spares=1), ReplaceMember(ARRAY, A, B), "dev-b is not a spare of this array"),
+        (replacing(), ReplaceMember(ARRAY, B, A), "dev-c is already replacing it"),
         (replacing(), ReplaceMember(ARRAY, C), "it is recovering, only a member in sync"),
         (
             change(mirror(spares=1), ReplaceMember(ARRAY, A)),
@@ -129,7 +129,7 @@ def test_a_replacement_of_nobody_is_found() -> None:
         )
         return replace(state, members=members)
 
-    assert validate(broken(C, replacement=False)) == ["role 1 is there twice"]
+    assert validate(broken(C, replacement=False)) == ["role 1 occurs twice"]
     for states in (
         broken(B, role=-1, state=MemberState.FAULTY),
         broken(C, state=MemberState.IN_SYNC),

@@ -92,7 +92,7 @@ def test_one_copy_is_enough_if_it_is_meant() -> None:
 @pytest.mark.parametrize(
     ("state", "wanted", "words"),
     [
-        (mirror(level=10, raid_disks=4), 6, "would have to be moved"),
+        (mirror(level=10, raid_disks=4), 6, "cannot be reshaped"),
         (mirror(), 0, "takes 1 to 32"),
         (mirror(), 33, "takes 1 to 32"),
         (mirror(raid_disks=3), 2, "3 members are in use; --fail and --remove 1 of them"),
@@ -106,7 +106,7 @@ def test_what_stands_against_a_number_of_devices(
     state: ArrayState, wanted: int, words: str
 ) -> None:
     said = refusal(state, SetRaidDisks(ARRAY, wanted))
-    assert said.startswith(f"md0: cannot have {wanted} raid devices: ") and words in said
+    assert said.startswith(f"md0: cannot change to {wanted} raid devices: ") and words in said
 
 
 # --- size ----------------------------------------------------------------------------------------
@@ -148,7 +148,7 @@ def test_what_was_cut_off_is_resynced_when_it_comes_back() -> None:
 
 def test_while_a_size_changes_nothing_is_copied_and_no_smaller_member_comes() -> None:
     state = change(mirror(), SetSize(ARRAY, 16 * MIB))
-    assert "not every node has its new size" in refusal(state, BeginSync(ARRAY, SyncKind.CHECK))
+    assert "not reached every node" in refusal(state, BeginSync(ARRAY, SyncKind.CHECK))
     small = replace(new(D), data_size_sectors=32 * MIB)
     assert "too small" in refusal(state, AddMember(ARRAY, small))
     assert change(state, SettleSize(ARRAY), AddMember(ARRAY, small)).member(D) is not None
@@ -191,14 +191,14 @@ def test_half_a_pair_of_chunks_is_resynced_with_what_is_new() -> None:
 @pytest.mark.parametrize(
     ("state", "wanted", "words"),
     [
-        (mirror(), 0, "out of range (from 4K on)"),
-        (mirror(level=10, raid_disks=4), 0, "out of range (from 64K on)"),
-        (mirror(), 65 * MIB, "dev-a has room for 65536K"),
-        (roomy(size_mib=16), 48 * MIB + 4, "no multiple of 4K"),
-        (roomy(10, 4, 16), 48 * MIB + 64, "no multiple of 64K"),
+        (mirror(), 0, "out of range (minimum 4K)"),
+        (mirror(level=10, raid_disks=4), 0, "out of range (minimum 64K)"),
+        (mirror(), 65 * MIB, "dev-a had room for 65536K"),
+        (roomy(size_mib=16), 48 * MIB + 4, "not a multiple of 4K"),
+        (roomy(10, 4, 16), 48 * MIB + 64, "not a multiple of 64K"),
         (roomy(size_mib=16), 1 << 60, "out of range"),
-        (replace(roomy(size_mib=16), resync_sectors=0), 32 * MIB, "resync is due and goes first"),
-        (change(roomy(size_mib=16), EndLife(ARRAY, N3)), 32 * MIB, "bitmap is due"),
+        (replace(roomy(size_mib=16), resync_sectors=0), 32 * MIB, "resync) is pending"),
+        (change(roomy(size_mib=16), EndLife(ARRAY, N3)), 32 * MIB, "(bitmap) is pending"),
         (
             change(roomy(size_mib=16), BeginSync(ARRAY, SyncKind.REPAIR)),
             32 * MIB,
@@ -207,11 +207,15 @@ def test_half_a_pair_of_chunks_is_resynced_with_what_is_new() -> None:
         (
             change(roomy(size_mib=16), *gone(A), SetSize(ARRAY, 32 * MIB)),
             48 * MIB,
-            "not every node has the size of the change before",
+            "the previous resize has not reached every node yet",
         ),
-        (change(mirror(), SetSize(ARRAY, 32 * MIB)), 64 * MIB, "not every node has the size"),
+        (
+            change(mirror(), SetSize(ARRAY, 32 * MIB)),
+            64 * MIB,
+            "the previous resize has not reached every node yet",
+        ),
         (syncing(mirror(clean=False), SyncKind.RESYNC), 32 * MIB, "members are being copied"),
-        (change(mirror(spares=1), *gone(A)), 32 * MIB, "recover is due and goes first"),
+        (change(mirror(spares=1), *gone(A)), 32 * MIB, "recover) is pending"),
     ],
 )
 def test_what_stands_against_a_size(state: ArrayState, wanted: int, words: str) -> None:
@@ -238,7 +242,7 @@ def test_an_array_grows_as_far_as_its_slots_reach(level: int, disks: int, size_m
         return bitmap.slot_bytes(covered, state.bitmap_chunk_sectors)
 
     assert room(limit) == room(state.size_sectors) < room(limit + grain)
-    assert f"up to {limit // 2}K" in refusal(state, SetSize(ARRAY, limit + grain))
+    assert f"at most {limit // 2}K" in refusal(state, SetSize(ARRAY, limit + grain))
     if limit > state.size_sectors:
         assert change(state, SetSize(ARRAY, limit)).size_sectors == limit
 

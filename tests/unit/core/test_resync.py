@@ -459,7 +459,7 @@ def test_letting_go_takes_turns_and_outlives_the_pass() -> None:
     bench.committed(EndSync(ARRAY, 1))
     for life in (N1, N2, N3):
         assert bench.held(life) == (0, 0) and not bench.now.done
-        assert "lets go" in bench.waits_for()
+        assert "at a time" in bench.waits_for()
         bench.ack(life)
     assert bench.now.done
 
@@ -493,7 +493,7 @@ def test_a_hold_not_confirmed_by_its_deadline_is_released_and_tried_later() -> N
     while bench.held(N2) != (0, 0):
         bench.later(10)
         assert bench.env.now_ms < 1000 + 2 * TIMING.hold_deadline_ms
-    assert "not confirmed in time" in bench.waits_for()
+    assert "not suspend writes in time" in bench.waits_for()
     assert bench.sent[N2.node].serial > old.serial
     bench.later(TIMING.retry_min_ms)
     assert bench.held(N2) == (0, 8 * MIB)
@@ -609,7 +609,7 @@ def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
     bench.later(100)
     assert bench.reached(8 * MIB) == []
     assert bench.held(N2) == (0, 0)
-    assert "pauses 900 ms: speed limit" in bench.waits_for()
+    assert "is pausing for 900 ms: speed limit" in bench.waits_for()
     bench.later(899)
     assert bench.held(N2) == (0, 0)
     bench.later(1)
@@ -623,7 +623,7 @@ def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
     bench.bits(next_dirty=48 * MIB)
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 56 * MIB)]  # from 0 on: md notes own writes
     bench.reached(56 * MIB)
-    assert "pauses 1000 ms: speed limit" in bench.waits_for()
+    assert "is pausing for 1000 ms: speed limit" in bench.waits_for()
 
 
 # --- checkpoints -------------------------------------------------------------------------------
@@ -839,7 +839,7 @@ def test_slots_are_zeroed_one_by_one_once_their_bits_are_durable_and_before_any_
     assert bench.take() == []
     bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N3, "EIO"))
     assert bench.take() == []
-    assert "slot of node3 not zeroed: EIO" in bench.waits_for()
+    assert "cannot clear the bitmap of node3: EIO" in bench.waits_for()
     assert bench.later(TIMING.retry_min_ms) == [ZeroSlot(ARRAY, N3, 2)]
     bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N3, ""))
     assert bench.take() == [ZeroSlot(ARRAY, N4, 3)]

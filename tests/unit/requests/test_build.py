@@ -136,7 +136,7 @@ def test_own_sizes_and_names() -> None:
         ({"devices": (A, B, "missing"), "spare_disks": 1}, "a spare cannot be missing"),
         ({"devices": (A, "sdb")}, "sdb is no absolute path"),
         ({"level": 5}, "level 5 is not supported"),
-        ({"level": 10, "layout": 0x201}, "far is refused"),
+        ({"level": 10, "layout": 0x201}, "far is not supported"),
         ({"level": 10, "chunk_sectors": 7}, "power of two"),
         ({"layout": 1}, "raid1 has neither layout"),
         ({"name": "a/b"}, "letters, digits"),

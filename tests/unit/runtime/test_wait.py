@@ -157,5 +157,5 @@ async def test_the_newest_detail_is_that_of_the_writer_or_none(scenario: Scenari
     cluster.do_advance(str(ELECTED_MS))
     detail = Asking(cluster, "c", Verb.DETAIL, args)
     await detail.go_on(ELECTED_MS)
-    with pytest.raises(RequestError, match=r"^no writer: no quorum.* not reached: a, b$"):
+    with pytest.raises(RequestError, match=r"^no writer: no quorum.*; unreachable: a, b$"):
         await detail.task
