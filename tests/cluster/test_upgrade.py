@@ -1,0 +1,131 @@
+"""A rolling upgrade from the previous release, on its default timings, under verifying writers."""
+
+import subprocess
+import sys
+
+import pytest
+
+from mdcluster.core.features import LEVEL
+from mdcluster.version import VERSION
+from tests import released
+from tests.blocks import spread
+from tests.cluster.harness import LIMIT_S
+from tests.cluster.images import assert_holds, assert_identical, fill_with_noise
+from tests.cluster.proof import ProofCluster, ProofDaemon
+from tests.cluster.workload import Workload, verify_everywhere
+
+pytestmark = pytest.mark.cluster
+
+NEW = [sys.executable]
+SLOW = "[resync]\nspeed_max_kib = 128\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
+ARRAYS = ("one", "ten")
+
+
+class ReleaseDaemon(ProofDaemon):
+    python = NEW
+
+    def command(self, *options):
+        return [*self.python, *super(ProofDaemon, self).command(*options)[1:]]
+
+
+class MixedCluster(ProofCluster):
+    def _daemon(self, name, port):
+        plain = super()._daemon(name, port)
+        return ReleaseDaemon(name, plain.base, plain.clusterips, port)
+
+    def mdcadm(self, python, name, *words):
+        command = [*python, "-m", "mdcluster.tools.mdcadm", f"--socket={self[name].socket}", *words]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def install(self, name, python, loads):
+        assert self[name].stop() == 0
+        self.assert_undisturbed()
+        self[name].python = python
+        self[name].start()
+        for array, load in zip(ARRAYS, loads, strict=True):
+            self.until_running(array, self.daemons)
+            load.progress(self.daemons)
+
+    def make_writer(self, python, name):
+        self.mdcadm(python, name, "--transfer", name)
+        assert self.writer().name == name
+        position = self.detail("ten").sync.position_sectors
+        self.until(lambda: self.detail("ten").sync.position_sectors > position, "the resync moves")
+
+    def assert_undisturbed(self):
+        for daemon in self.daemons.values():
+            assert [line for line in daemon.lines if line["event"] == "node_fenced"] == []
+            assert "payload" not in daemon.text, "a message could not be decoded"
+
+
+def test_rolling_upgrade(tmp_path):
+    old = released.install(tmp_path / "old")
+    with MixedCluster(tmp_path, settings=SLOW, default_timings=True) as cluster:
+        for daemon in cluster.daemons.values():
+            daemon.python = old
+        cluster.start_all()
+        assert cluster["a"].status().version == released.VERSION
+        one = [cluster.image(f"one{n}", 8) for n in range(3)]
+        ten = [cluster.image(f"ten{n}", 48) for n in range(4)]
+        for image in ten:
+            fill_with_noise(image, 1)
+        cluster.mdcadm(old, "a", "-CR", "/dev/md/one", "-l1", "-n3", "--assume-clean", *one)
+        cluster.mdcadm(old, "a", "/dev/md/one", "--fail", one[2])
+        cluster.mdcadm(old, "a", "-CR", "/dev/md/ten", "-l10", "-n4", "--chunk=64", *ten)
+        loads = [
+            Workload(
+                cluster.sockets(x),
+                spread(60, cluster.detail(x).array_sectors // 8, 3, 1),
+                pause_s=0.05,
+            )
+            for x in ARRAYS
+        ]
+        with loads[0], loads[1]:
+            upgrade(cluster, old, loads)
+            assert "degraded" in cluster.mdcadm(old, "b", "--detail", "/dev/md/one")
+            for name, daemon in cluster.daemons.items():
+                daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
+                cluster.mdcadm(old, name, "--reload")
+            cluster.until_in_sync("one")
+            cluster.mdcadm(old, "b", "/dev/md/one", "--re-add", one[2])
+            for array in ARRAYS:
+                cluster.until_in_sync(array)
+        cluster.assert_undisturbed()
+        for array, load in zip(ARRAYS, loads, strict=True):
+            verify_everywhere(load.sockets, load.known)
+            cluster.stop_array(array)
+        for mirror in (one, ten[:2], ten[2:]):
+            assert_identical(mirror)
+        assert_holds(one[2], loads[0].known)
+        assert_no_way_back(cluster["a"], old)
+
+
+def upgrade(cluster, old, loads):
+    cluster.install("a", NEW, loads)
+    cluster.make_writer(NEW, "c")
+    cluster.install("b", NEW, loads)
+    cluster.make_writer(old, "a")
+    status = cluster["b"].status()
+    assert (status.feature_level, status.to_upgrade) == (2, ("c",))
+    assert [node.version for node in status.nodes] == [VERSION, VERSION, "0.2"]
+    cluster.install("a", old, loads)  # back, with a journal that it wrote as the new writer
+    cluster.install("c", NEW, loads)
+    cluster.install("a", NEW, loads)
+    for daemon in cluster.living:
+        daemon.until_line(lambda line: "lease_ms 500 -> " in line.get("what", ""), "new defaults")
+        assert daemon.status().feature_level == LEVEL
+    assert cluster.detail("ten").sync is not None
+    for report in ("--cluster", "--mdstat", "--history"):
+        assert cluster.mdcadm(old, "a", report)
+
+
+def assert_no_way_back(daemon, old):
+    daemon.stop()
+    journal = (daemon.state_dir / "journal").read_bytes()
+    daemon.python = old
+    daemon.start()
+    assert daemon.wait_end() == 3
+    assert f"has format {LEVEL}" in daemon.text
+    assert (daemon.state_dir / "journal").read_bytes() == journal
