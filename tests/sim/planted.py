@@ -1,4 +1,4 @@
-"""Bugs planted on purpose, each one rule of the design left out of the core.
+"""Bugs planted on purpose, each of which removes one protocol rule from the core.
 
 `PLANTED` maps a name to the bug: how to plant it, and a world in which it shows fast. The
 tests require that the checkers catch each one, and that the same worlds pass without it.

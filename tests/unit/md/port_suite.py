@@ -223,7 +223,7 @@ class PortSuite:
             assert await lab.read(0, BLOCK) == b"b" * BLOCK
 
     async def test_no_write_in_flight_slips_through_a_failure(self, lab: Lab) -> None:
-        """KERNEL.md, trap 1: not only the first failing write is held."""
+        """Not only the first failing write is held."""
         await lab.start(array())
         lab.break_writes(device(1))
         writes = [
@@ -356,7 +356,7 @@ class PortSuite:
         await asyncio.wait_for(asyncio.gather(held, hold), PATIENCE_S)
 
     async def test_resync_ignores_positions_but_for_the_bitmap(self, lab: Lab) -> None:
-        """KERNEL.md, trap 6: no bit, no copying; the bits of [lo, end) first, then windows."""
+        """No bit, no copying; the bits of [lo, end) first, then windows."""
         state = array()
         await lab.start(state)
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))

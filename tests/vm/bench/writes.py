@@ -20,7 +20,7 @@ SECONDS = 3.0
 
 @dataclass(frozen=True, slots=True)
 class Speed:
-    """name: as people say it. kib_s: the writer's limit, 0: none. The aims of the issue."""
+    """A resync speed limit (kib_s; 0: none) and the targets for a follower's writes under it."""
 
     name: str
     kib_s: int
