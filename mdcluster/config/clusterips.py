@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from mdcluster.config.address import Address, AddressError, parse_address
+from mdcluster.config.address import DEFAULT_PORT, Address, AddressError, parse_address
 from mdcluster.config.errors import (
     MISTAKES_MAX,
     ClusterFileError,
@@ -68,6 +68,7 @@ class ClusterFile:
     """All nodes, in the order of the file."""
 
     nodes: tuple[NodeLine, ...]
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def voters(self) -> tuple[NodeLine, ...]:
@@ -185,6 +186,39 @@ def _bounded(words: list[str], words_max: int = 12) -> str:
     return ", ".join(words[:words_max]) + more if words else "none"
 
 
+def _warnings(file: str, nodes: list[NodeLine]) -> Iterator[str]:
+    """Lines that are valid, but probably not what was meant."""
+    hosts = {address.host for node in nodes for address in node.addresses}
+    for node in nodes:
+        first, *others = node.addresses
+        if first.port == DEFAULT_PORT and _is_port(node.name):
+            first = replace(first, port=int(node.name))
+            meant = replace(node, name=str(first), addresses=(first, *others))
+            cause = f"{node.name} is taken as the node's name, not as its port"
+        elif first.host == "localhost" and "127.0.0.1" in hosts:
+            meant = replace(node, addresses=(replace(first, host="127.0.0.1"), *others))
+            cause = "localhost and 127.0.0.1 are the same machine"
+        else:
+            continue
+        yield f"{file}:{node.line}: {cause}; did you mean '{render_line(meant)}'?"
+
+
+def _is_port(word: str) -> bool:
+    """Lower numbers are more likely to be node names."""
+    return bool(re.fullmatch(r"[0-9]{4,5}", word)) and 1024 <= int(word) <= 65535
+
+
+def _misordered(words: list[str]) -> str:
+    """The error for `NAME ADDRESS` and `ADDRESS PORT NAME`, else ''."""
+    first, second, third = (*words, "", "", "")[:3]
+    if _ADDRESS_LIKE.fullmatch(second) and "=" not in second and not _ADDRESS_LIKE.fullmatch(first):
+        return f"the address comes before the name; did you mean '{second} {first}'?"
+    named = _NAME.fullmatch(third) and len(third) != KEY_CHARS and third.lower() not in _OPTIONS
+    if _is_port(second) and named:
+        return f"a port follows its address after a colon; did you mean '{first}:{second} {third}'?"
+    return ""
+
+
 class _Parser:
     """One pass over one file: collects nodes and mistakes side by side."""
 
@@ -203,7 +237,7 @@ class _Parser:
             self._check_whole()
         if self._mistakes:
             raise ClusterFileError(self._mistakes[:MISTAKES_MAX])
-        return ClusterFile(tuple(self._nodes))
+        return ClusterFile(tuple(self._nodes), tuple(_warnings(self._file, self._nodes)))
 
     def _mistake(self, line: int, column: int, text: str) -> None:
         if len(self._mistakes) < MISTAKES_MAX:
@@ -232,7 +266,9 @@ class _Parser:
                 self._mistake(number, column, f"expected text, found the character {char!a}")
                 return
         tokens = [(m.start() + 1, m.group()) for m in _TOKEN.finditer(line.partition("#")[0])]
-        if tokens:
+        if error := _misordered([word for _, word in tokens]):
+            self._mistake(number, tokens[0][0], error)
+        elif tokens:
             self._parse_node(number, tokens)
 
     def _parse_node(self, number: int, tokens: list[tuple[int, str]]) -> None:
@@ -273,7 +309,13 @@ class _Parser:
                 if same & here:
                     self._mistake(number, column, f"the address {address} stands here twice")
                 elif first != number:
-                    self._mistake(number, column, f"the address {address} is that of line {first}")
+                    meant = replace(address, port=address.port % 65535 + 1)
+                    self._mistake(
+                        number,
+                        column,
+                        f"the address {address} is that of line {first}; give this node its own "
+                        f"address, or on the same machine its own port, as in '{meant}'",
+                    )
                 elif len(addresses) == ADDRESSES_MAX:
                     self._mistake(number, column, f"more than {ADDRESSES_MAX} addresses of a node")
                 addresses.append(address)

@@ -112,7 +112,7 @@ def test_a_mistake_has_its_column(line: str, place: int, part: str) -> None:
 
 def test_all_mistakes_at_once() -> None:
     found = mistakes(b"10.0.0.1 a\n10.0.0.1 b\n10.0.0.2 A\n\xc3\xa4\xff\n10.0.0.999:0 c x=1\n")
-    assert found == [
+    assert [text.partition("; give")[0] for text in found] == [
         "2:1: the address 10.0.0.1 is that of line 1",
         "3:10: the name 'A' is taken by line 1",
         "4:2: expected UTF-8 text, found other bytes",
@@ -125,7 +125,9 @@ def test_all_mistakes_at_once() -> None:
 def test_localhost_is_no_second_address(other: str) -> None:
     for first, second in (("localhost", other), (other, "localhost")):
         found = mistakes(f"{first} a\n{second} b\n")
-        assert found == [f"2:1: the address {second} is that of line 1"]
+        assert [text.partition(";")[0] for text in found] == [
+            f"2:1: the address {second} is that of line 1"
+        ]
         assert parse_cluster_file(f"{first} a\n{second}:7000 b\n")
     assert parse_cluster_file("127.0.0.1 a\n[::1] b\n")
 
