@@ -21,7 +21,7 @@ from mdcluster.control.arrays import (
     SyncWord,
 )
 from mdcluster.texts import human_size, printable, shell_value
-from mdcluster.tools.output import device_of, duration
+from mdcluster.tools.output import device_of, duration, link_of
 
 _DOING: Final = {
     SyncWord.RESYNC: ("resyncing", "Resync"),
@@ -268,7 +268,7 @@ def export_text(array: ArrayDetail) -> str:
         f"MD_DEVICES={array.raid_disks}",
         "MD_METADATA=1.2",
         f"MD_UUID={md_uuid(array.uuid)}",
-        f"MD_DEVNAME={shell_value(device_of(name).removeprefix('/dev/md/'))}",
+        f"MD_DEVNAME={shell_value(link_of(name).removeprefix('/dev/md/'))}",
         f"MD_NAME={shell_value(array.set_name or array.name)}",
     ]
     keys: set[str] = set()

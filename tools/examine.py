@@ -39,7 +39,7 @@ from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.detail import quoted
 from mdcluster.tools.examine_other import by_mdadm, has_raid_metadata
-from mdcluster.tools.output import Output, device_of
+from mdcluster.tools.output import Output, link_of
 
 
 class Shown(NamedTuple):
@@ -223,7 +223,7 @@ def _array_line(found: list[Shown], verbose: bool) -> str:
     name = printable(newest.set_name)
     line = "ARRAY "
     if name:
-        line += device_of(name.partition(":")[2] or name) + " "
+        line += link_of(name.partition(":")[2] or name) + " "
     if verbose:
         line += f" level={examine.level_name(newest.level)}"
     line += " metadata=1.2 "

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, TextIO
 
 from mdcluster.control.shape import plain
+from mdcluster.devnames import is_number
 from mdcluster.texts import printable
 from mdcluster.tools.cli.values import NAME_MAX
 
@@ -132,7 +133,16 @@ def duration(ms: int) -> str:
 
 
 def device_of(name: str) -> str:
-    """The device of an array, as users see it (mdadm print_escape); by its UUID it is called so."""
+    """The device of an array as mdadm names it: /dev/md0 for 0, unless that is another array."""
+    link, device = link_of(name), f"/dev/md{name}"
+    if not is_number(name):
+        return link
+    free = not os.path.exists(device) and not os.path.exists(link)
+    return device if free or os.path.realpath(link) == device else link
+
+
+def link_of(name: str) -> str:
+    """The array's link in /dev/md (mdadm print_escape); a UUID stays as it is."""
     if len(name) > NAME_MAX:
         return name
     return "/dev/md/" + name.replace(" ", "_").replace("\t", "_").replace("/", "-")

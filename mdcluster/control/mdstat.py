@@ -21,6 +21,7 @@ from mdcluster.control.arrays import (
     SyncState,
     SyncWord,
 )
+from mdcluster.devnames import kernel_names
 from mdcluster.texts import printable
 
 _PERSONALITIES: Final = ("raid1", "raid10")
@@ -45,6 +46,7 @@ def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
     kernel: what the file of this host's kernel says. Its arrays that are not the cluster's come
     first, as they are; those it runs for the cluster are left out: the cluster knows them better.
     """
+    arrays = [array._replace(device=_device(array, kernel)) for array in arrays]
     names, others, unused = _shown_through(kernel, {array.device for array in arrays})
     needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
     names += [name for name in dict.fromkeys(needed) if name not in names]
@@ -52,6 +54,16 @@ def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
     for array in arrays:
         lines += _array(array)
     return "\n".join([*lines, unused]) + "\n"
+
+
+def _device(array: MdstatArray, kernel: str) -> str:
+    """Array 0 runs as `md_0` on a host that has, or had, an `md0` of its own."""
+    fallback = kernel_names(array.name)[-1]
+    if not array.name or array.device == fallback:
+        return array.device
+    entry = re.search(rf"^{re.escape(array.device)} : .*\n.*", kernel, re.MULTILINE)
+    taken = entry is not None and not _is_ours(entry[0].splitlines())
+    return fallback if taken or f"\n{fallback} : " in kernel else array.device
 
 
 def _shown_through(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:

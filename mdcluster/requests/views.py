@@ -55,6 +55,7 @@ from mdcluster.core.rules.geometry import (
 )
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
+from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.registry import Owned
 from mdcluster.mesh.roster import LinkStatus
@@ -384,9 +385,9 @@ def _member(member: Member, here: Here) -> MemberInfo:
 
 
 def _device(state: ArrayState, here: Here) -> str:
-    """As this host's kernel calls it; `md_NAME` where it has none."""
+    """As this host's kernel calls it; as it would, where it has none."""
     local = here.statuses.get(state.uuid)
-    return (local.device if local is not None else "") or f"md_{state.name}"
+    return (local.device if local is not None else "") or kernel_names(state.name)[0]
 
 
 def _word(state: ArrayState, here: Here) -> ArrayWord:

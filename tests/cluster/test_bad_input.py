@@ -369,7 +369,7 @@ def test_a_word_like_md5_is_the_array_of_that_number_or_of_that_name(tmp_path: P
         assert "no array 5" in mdcadm(daemon, "--detail", "/dev/md5").message
         assert mdcadm(daemon, "md5", "--fail", str(images[1])).code == 0
         assert create(daemon, "/dev/md5", *images[2:]).code == 0
-        assert mdcadm(daemon, "--detail", "md5").out.startswith("/dev/md/5:\n")
+        assert mdcadm(daemon, "--detail", "md5").out.startswith("/dev/md5:\n")
 
 
 # --- identities ----------------------------------------------------------------------------------

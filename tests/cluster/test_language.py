@@ -88,4 +88,4 @@ def test_a_script_for_mdadm_does_the_same_on_any_node(tmp_path: Path) -> None:
         assert "              Name : host:bar\n" in done.stdout
         assert superblock(images["A"]).set_name == "host:bar"
         lines = mdcadm("-Ds", cluster.living[0].socket, images["A"].parent).stdout
-        assert lines.startswith("ARRAY /dev/md/0 metadata=1.2 name=host:bar UUID=")
+        assert lines.startswith("ARRAY /dev/md0 metadata=1.2 name=host:bar UUID=")

@@ -139,7 +139,7 @@ def test_arrays_and_their_members() -> None:
 
 def test_an_array_is_called_as_the_kernel_does_here() -> None:
     state = replace(kit.mirror(), name="0")
-    for device, shown in (("md0", "md0"), ("md_0", "md_0"), ("", "md_0")):
+    for device, shown in (("md0", "md0"), ("md_0", "md_0"), ("", "md0")):
         running = ArrayStatus(kit.ARRAY, (), False, True, 0, 0, 0, None, 0, 0, 2, 64, 64)
         here = replace(HERE, statuses={kit.ARRAY: replace(running, device=device)})
         assert views.mdstat(kit.view(state), here, Speeds()).arrays[0].device == shown
