@@ -19,6 +19,7 @@ from mdcluster.config.clusterips import (
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
+from mdcluster.control.access import group_warnings
 from mdcluster.core.timing import proof
 from mdcluster.daemon.errors import exit_code
 from mdcluster.daemon.host import doubts
@@ -147,6 +148,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
     print("\n".join([*proof(settings.timing), *described(settings)]))
     warnings, errors = asyncio.run(_addresses(file, me))
     warnings += plain_text_warnings(file)
+    warnings += group_warnings(settings.control.read_group)
     try:
         watchdog_of(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:

@@ -14,6 +14,7 @@ from pathlib import Path
 from mdcluster.config.clusterips import ClusterFile, NodeLine
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import KeyPair
+from mdcluster.control.status import ClusterStatus, RefusalCount
 from mdcluster.core.model import ArrayState, NodeId
 from mdcluster.core.view import NodeView
 from mdcluster.daemon import keys
@@ -95,12 +96,18 @@ class Peers:
             except MeshError as error:
                 raise ConfigError(str(error)) from None
 
-    def warnings(self) -> tuple[str, ...]:
-        """About the security of the mesh."""
-        return (
-            *keys.plain_text_warnings(self._file),
-            *keys.key_change_warnings(self.mesh.roster),
-            *self.departure_warnings(),
+    def with_mesh(self, status: ClusterStatus) -> ClusterStatus:
+        """The status with the mesh's refusals and security warnings."""
+        counts, latest = sorted(self.mesh.refusals.items()), self.mesh.latest_refusals
+        return status._replace(
+            keys=self.mesh.roster.key is not None,
+            refused=tuple(RefusalCount(reason, total, latest[reason]) for reason, total in counts),
+            warnings=(
+                *status.warnings,
+                *keys.plain_text_warnings(self._file),
+                *keys.key_change_warnings(self.mesh.roster),
+                *self.departure_warnings(),
+            ),
         )
 
     def departure_warnings(self) -> list[str]:

@@ -23,6 +23,7 @@ from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import StateLock, keep, load_or_create
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
+from mdcluster.control.access import group_id, group_warnings
 from mdcluster.control.server import ControlServer
 from mdcluster.core.events import (
     LimitsChanged,
@@ -421,12 +422,16 @@ class Service:
             reload=self.reload,
             history=history.after,
             shown=mdstat.show,
+            with_mesh=peers.with_mesh,
             version=VERSION,
         )
         handler = Handler(runtime, view, Requests(members, view), around)
         entries = node.ledger.entries.values()
         runtime.on_commit = Changes(entries, handler.names, partial(_boots, runtime, view)).take
-        server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle)
+        for text in group_warnings(self._settings.control.read_group):
+            log.warning("%s", text)
+        read_gid = group_id(self._settings.control.read_group)
+        server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
         name = self._place.line.name
         self._streams = tuple(
             observe.EventStream(sink, name, partial(_name_of, view)) for sink in (server, history)

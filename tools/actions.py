@@ -7,15 +7,13 @@ Source of the messages: mdadm 4.2, Create.c, Assemble.c, Manage.c.
 from __future__ import annotations
 
 import os
-import pwd
-import re
 import uuid
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 from mdcluster.control.arrays import ArrayBrief, ArrayDetail, ArrayList, Started
 from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.protocol import Reply, State
 from mdcluster.control.shape import build
 from mdcluster.control.status import ClusterStatus
@@ -440,16 +438,8 @@ def proposal() -> str:
 
     It begins with who asks, for --history: ``root@host/UUID``.
     """
-    user = os.environ.get("SUDO_USER")
-    if not user:
-        with suppress(KeyError):
-            user = pwd.getpwuid(os.getuid()).pw_name
-    return f"{_word(user or str(os.getuid()))}@{_word(os.uname().nodename)}/{uuid.uuid4()}"
-
-
-def _word(text: str) -> str:
-    """Short, and nothing but what names are made of."""
-    return re.sub(r"[^\w.-]", "_", text, flags=re.ASCII)[: values.NAME_MAX]
+    user = user_name(own_credentials().login_uid)
+    return f"{user}@{safe_name(os.uname().nodename)}/{uuid.uuid4()}"
 
 
 def create_args(command: Command) -> CreateArgs:

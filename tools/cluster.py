@@ -19,6 +19,11 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
     lines = [*_head(status), "", *_nodes(status, output)]
     if refused := list(_refusals(status)):
         lines += ["", "Refused", *refused]
+    if status.refused:
+        lines += ["", "Refusals since the daemon started"]
+        lines += ["  " + one_line(f"{x.total} {x.reason}, last {x.latest}") for x in status.refused]
+    if status.warnings:
+        lines += ["", "Warnings", *(f"  {one_line(text)}" for text in status.warnings)]
     if status.waiting:
         lines += ["", "Waiting", *(f"  {line}" for line in why_lines(status.waiting))]
     return "\n".join(lines) + "\n"
@@ -118,4 +123,4 @@ def link_ends(link: LinkInfo) -> str:
 
 def _link(link: LinkInfo) -> str:
     rtt = "" if link.rtt_us is None else f" {link.rtt_us / 1000:.1f} ms"
-    return f"{link_ends(link)} {'up' if link.up else 'DOWN'}{rtt}"
+    return f"{link_ends(link)} {'up' if link.up else 'DOWN'}{' encrypted' if link.key else ''}{rtt}"

@@ -77,6 +77,13 @@ class Mdstat:
 
 
 @dataclass(frozen=True, slots=True)
+class Control:
+    """``read_group``: its members may use the read-only verbs of the control socket."""
+
+    read_group: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Log:
     """``format``: ``text`` or ``json``, one object a line; ``level``: the least that is logged."""
 
@@ -97,6 +104,7 @@ class Settings:
     mdstat: Mdstat = field(default_factory=Mdstat)
     log: Log = field(default_factory=Log)
     fence: Fencing = field(default_factory=Fencing)
+    control: Control = field(default_factory=Control)
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
     """The same file read with the defaults of feature level 2."""
 
@@ -207,6 +215,12 @@ def _name(value: object) -> str:
     return value
 
 
+def _group(value: object) -> str:
+    if not isinstance(value, str) or not value.isprintable():
+        raise Wrong("the name of a group")
+    return value
+
+
 def _absolute(value: object) -> str:
     if (
         not isinstance(value, str)
@@ -256,6 +270,7 @@ _SECTIONS: dict[str, _Checks] = {
         "window_max_kib": _integer(*WINDOW_KIB_LIMITS),
     },
     "mdstat": {"bind": _path_or_none},
+    "control": {"read_group": _group},
     "log": {
         "format": _choice("text", "json"),
         "level": _choice("debug", "info", "warning", "error"),
@@ -301,6 +316,7 @@ class _Reader:
             policy=Policy(**values["policy"]),
             resync=Resync(**values["resync"]),
             mdstat=Mdstat(**values["mdstat"]),
+            control=Control(**values["control"]),
             log=Log(**values["log"]),
             fence=Fencing(**values["fence"], agent=self._agent(values["fence.agent"])),
         )

@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+from mdcluster.control import access
+from mdcluster.control.credentials import peer_credentials
 from mdcluster.control.errors import ProtocolError, SocketInUseError
 from mdcluster.control.protocol import (
     CLIENTS_MAX,
@@ -47,7 +49,10 @@ Handler = Callable[[Request, "ReplySink"], Awaitable[None]]
 class ReplySink:
     """Where a handler answers one request: ``waiting`` any number of times, then one final."""
 
-    def __init__(self, number: int, send: Callable[[Reply], None]) -> None:
+    def __init__(
+        self, number: int, send: Callable[[Reply], None], caller: access.Caller | None = None
+    ) -> None:
+        self.caller = caller
         self._number = number
         self._send = send
         self._last_wait: Reply | None = None
@@ -84,9 +89,18 @@ class ControlServer:
     ``handler`` is called in a task of its own for every well-formed request of a known verb but
     ``events``; arguments are checked with :func:`~mdcluster.control.verbs.parse_args` before. It
     is cancelled when its client goes: what it proposed goes on, a retry asks for it again.
+
+    ``read_gid``: this group may connect too, for the read-only verbs.
     """
 
-    def __init__(self, path: Path | str, handler: Handler, *, keepalive_s: float = KEEPALIVE_S):
+    def __init__(
+        self,
+        path: Path | str,
+        handler: Handler,
+        *,
+        keepalive_s: float = KEEPALIVE_S,
+        read_gid: int | None = None,
+    ):
         self.path = Path(path)
         self._handler = handler
         self._keepalive_s = keepalive_s
@@ -94,6 +108,9 @@ class ControlServer:
         self._clients: set[_Client] = set()
         self._lock_fd = -1
         self._inode = 0
+        self._read_gid = read_gid
+        self._reader_turn = asyncio.Lock()
+        self._users = access.UserNames()
 
     @property
     def client_count(self) -> int:
@@ -121,6 +138,12 @@ class ControlServer:
             self._accept, self.path, limit=LINE_MAX_BYTES, start_serving=False
         )
         self.path.chmod(0o600)
+        if self._read_gid is not None:
+            try:
+                os.chown(self.path, -1, self._read_gid)
+                self.path.chmod(0o660)
+            except OSError as error:
+                log.warning("cannot open %s to control.read_group: %s", self.path, error.strerror)
         self._inode = self.path.stat().st_ino
         await self._server.start_serving()
 
@@ -154,19 +177,25 @@ class ControlServer:
             client.send_line(line)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        client = _Client(reader, writer, self._handler, self._keepalive_s)
-        if len(self._clients) >= CLIENTS_MAX:
+        credentials = peer_credentials(writer.get_extra_info("socket"))
+        read_only = self._read_gid is not None and credentials.uid not in (0, os.geteuid())
+        turn = self._reader_turn if read_only else None
+        client = _Client(reader, writer, self._handler, self._keepalive_s, turn)
+        limit = access.READERS_MAX if read_only else CLIENTS_MAX
+        if sum(other.read_only == read_only for other in self._clients) >= limit:
             client.send(
                 Reply(
                     NO_ID,
                     State.REFUSED,
-                    Reason(Code.BUSY, f"too many clients: {CLIENTS_MAX} are connected"),
+                    Reason(Code.BUSY, f"too many clients: {limit} are connected"),
                 )
             )
             await client.hang_up()
             return
         self._clients.add(client)
         try:
+            if not read_only:
+                client.caller = await self._users.caller(credentials)
             await client.serve()
         finally:
             self._clients.discard(client)
@@ -182,7 +211,12 @@ class _Client:
         writer: asyncio.StreamWriter,
         handler: Handler,
         keepalive_s: float,
+        reader_turn: asyncio.Lock | None,
     ) -> None:
+        """reader_turn: given to read-only clients, which share it."""
+        self.read_only = reader_turn is not None
+        self.caller: access.Caller | None = None
+        self._reader_turn = reader_turn
         self._reader = reader
         self._writer = writer
         self._handler = handler
@@ -245,6 +279,9 @@ class _Client:
         sender = asyncio.create_task(self._send_all())
         try:
             while (line := await self._next_line()) is not None:
+                if self._reader_turn is not None:
+                    async with self._reader_turn:
+                        await asyncio.sleep(access.READER_PAUSE_S)
                 self._receive(line)
         finally:
             tasks = [sender, *self._requests.values()]
@@ -273,6 +310,16 @@ class _Client:
         except ProtocolError as bad:
             self.send(Reply(id_of_line(line), State.REFUSED, prefixed("bad request", bad.refusal)))
             return
+        if self.read_only and not access.is_read_only(request):
+            cause = f"{request.verb}: this user has read-only access"
+            self.send(
+                Reply(
+                    request.id,
+                    State.REFUSED,
+                    Reason(Code.PERMISSION_DENIED, cause, "run it as root"),
+                )
+            )
+            return
         if request.id in self._requests:
             text = f"bad request: id {request.id} is already in use by a request in flight"
         elif len(self._requests) >= IN_FLIGHT_MAX:
@@ -287,7 +334,7 @@ class _Client:
 
     async def _answer(self, request: Request) -> None:
         """One request from its handler to its final reply, whatever the handler does."""
-        sink = ReplySink(request.id, self.send)
+        sink = ReplySink(request.id, self.send, self.caller)
         reminder = asyncio.create_task(self._remind(sink))
         try:
             if request.verb == Verb.EVENTS:

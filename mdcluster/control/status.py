@@ -7,9 +7,10 @@ from mdcluster.control.arrays import Waiting
 
 
 class LinkInfo(NamedTuple):
-    """One connection to a node; ``rtt_us`` of the last beat, if measured.
+    """One connection to a node; ``rtt_us`` of the last ping, if measured.
 
     refusal: why it is not made, if one of the two does not let the other in.
+    key: the node's public key, if the link is up and encrypted.
     """
 
     local: str
@@ -17,6 +18,15 @@ class LinkInfo(NamedTuple):
     up: bool
     rtt_us: int | None = None
     refusal: str = ""
+    key: str = ""
+
+
+class RefusalCount(NamedTuple):
+    """What the mesh refused for one reason since the daemon started, and the latest case."""
+
+    reason: str
+    total: int
+    latest: str
 
 
 class NodeRole(StrEnum):
@@ -68,6 +78,9 @@ class ClusterStatus(NamedTuple):
     version: str = ""
     feature_level: int = 2  # a daemon of level 2 does not send it
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
+    keys: bool = False  # whether new connections need a key
+    refused: tuple[RefusalCount, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class WhyData(NamedTuple):

@@ -12,6 +12,7 @@ class Code(StrEnum):
     """Why a request was refused; docs/CONTROL.md explains each."""
 
     BAD_REQUEST = "bad_request"
+    PERMISSION_DENIED = "permission_denied"
     INVALID = "invalid"
     NOT_FOUND = "not_found"
     CONFLICT = "conflict"

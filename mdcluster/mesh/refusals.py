@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 REMEMBERED_MAX = 256
 LINES_PER_MINUTE_MAX = 60
+TEXT_CHARS_MAX = 512
 
 
 class Reason(enum.StrEnum):
@@ -99,7 +100,7 @@ class Refusals:
     def note(self, refusal: Refusal, source: str) -> None:
         """Count ``refusal``; log it unless ``source`` was refused for this reason before."""
         self.counts[refusal.reason.value] += 1
-        self.latest[refusal.reason.value] = f"{source}: {refusal.text}"
+        self.latest[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
         key = (refusal.reason, refusal.theirs, source)
         if key in self._said:
             self._said.move_to_end(key)

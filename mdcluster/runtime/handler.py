@@ -17,7 +17,7 @@ from mdcluster.control.arrays import MdstatData, SyncInfo, Waited, Waiting
 from mdcluster.control.history import HistoryData
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
-from mdcluster.control.status import LinkInfo, WhyData
+from mdcluster.control.status import ClusterStatus, LinkInfo, WhyData
 from mdcluster.control.verbs import (
     Args,
     ArrayArgs,
@@ -86,6 +86,7 @@ class Surroundings:
     history: Callable[[int], HistoryData]
     shown: Callable[[], Awaitable[None]]
     version: str = ""
+    with_mesh: Callable[[ClusterStatus], ClusterStatus] = lambda status: status
 
 
 class Handler:
@@ -138,7 +139,7 @@ class Handler:
         match verb:
             case Verb.STATUS:
                 status = views.status(view, here, self._around.version)
-                return status._replace(waiting=self._waiting(view))
+                return self._around.with_mesh(status)._replace(waiting=self._waiting(view))
             case Verb.ARRAYS:
                 return views.arrays(view)
             case Verb.MDSTAT:
@@ -294,7 +295,9 @@ class Handler:
         for link in self._around.links():
             up = link.state is LinkState.UP
             refusal = "" if up or link.refusal is None else link.refusal.text
-            links[link.name] += (LinkInfo(link.local, link.remote, up, refusal=refusal),)
+            links[link.name] += (
+                LinkInfo(link.local, link.remote, up, link.rtt_us, refusal, link.key),
+            )
         return links
 
     def _refused(self) -> tuple[LinkStatus, ...]:
@@ -308,7 +311,11 @@ class Handler:
 
     async def _asked(self, verb: Verb, args: ChangeArgs, sink: ReplySink) -> None:
         """A change; who asks for it is told, and if it is refused."""
-        facts = asking.facts(verb, args)
+        facts = asking.facts(verb, args, sink.caller)
+        if sink.caller is not None:
+            args = args._replace(
+                proposal=asking.verified(args.proposal, sink.caller, self._is_known)
+            )
         if args.proposal not in self._kept:  # else it is asked again
             observe.tell("asked", facts)
         try:
@@ -399,6 +406,9 @@ class Handler:
             if wish.step is not None and number < len(wishes) - 1:
                 sink.waiting("", _managed(wishes[: number + 1]))
         return answer
+
+    def _is_known(self, proposal: str) -> bool:
+        return proposal in self._kept or any(self._stored(proposal))
 
     def _is_settled(self, proposal: str) -> bool:
         """Whether it stands in a commit."""

@@ -20,6 +20,7 @@ PARTS: dict[str, Part] = {
     "takeover5": lambda base, kills: writer.takeover(base, 5, kills),
     "commit3": lambda base, _: writer.commits(base, 3),
     "commit5": lambda base, _: writer.commits(base, 5),
+    "keys": lambda base, _: writer.commits_with_keys(base),
     "idle3": lambda base, _: daemons.idle(base, 3),
     "idle5": lambda base, _: daemons.idle(base, 5),
     "client": lambda base, _: daemons.client(base),

@@ -65,10 +65,12 @@ class Lab(Cluster):
 
 
 @contextmanager
-def lab(base: Path, nodes: int) -> Iterator[Lab]:
+def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[Lab]:
     """All nodes up, an empty directory of images, default settings."""
     base.mkdir()
     with Lab(base, nodes, default_timings=True) as made:
+        if keys:
+            made.use_keys()
         made.start_all()
         yield made
 

@@ -19,6 +19,7 @@ from tests.cluster.harness import Daemon
 
 TAKEOVER_AIM_MS = 1000
 COMMIT_AIM_MS = 5
+KEYS_AIM_RATIO = 1.1
 IMAGE_MIB = 16
 COMMITS = 100
 JOURNAL_BYTES = 2048
@@ -81,18 +82,13 @@ def commits(base: Path, nodes: int) -> list[Figure]:
     Named by its UUID: a path would be looked at first, and that is no part of a commit.
     """
     with lab(base, nodes) as cluster, ExitStack() as owned:
-        cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
-        spare = str(cluster.image("spare", IMAGE_MIB))
+        commit = _committer(cluster, owned)
         bare = owned.enter_context(BareWrites(base / "bare", nodes // 2 + 1, members=2))
-        client = owned.enter_context(cluster.writer().client())
         commit_ms: list[float] = []
         bare_ms: list[float] = []
         for number in range(COMMITS):
             progress(f"{nodes} nodes: commit {number + 1} of {COMMITS}")
-            client.call(Verb.ADD, MemberArgs(str(uuid.uuid4()), "r", spare))
-            device = next(m.uuid for m in cluster.detail("r").members if m.state == "spare")
-            remove = partial(client.call, Verb.REMOVE, MemberArgs(str(uuid.uuid4()), "r", device))
-            commit_ms.append(_timed_ms(remove))
+            commit_ms.append(commit())
             bare_ms.append(_timed_ms(bare.once))
     part = f"{nodes} nodes"
     beyond = {q: percentile(commit_ms, q) - percentile(bare_ms, q) for q in (0.50, 0.99)}
@@ -102,6 +98,41 @@ def commits(base: Path, nodes: int) -> list[Figure]:
         Figure(part, "commit beyond its writes, p50", beyond[0.50], "ms"),
         Figure(part, "commit beyond its writes, p99", beyond[0.99], "ms", COMMIT_AIM_MS),
     ]
+
+
+def commits_with_keys(base: Path) -> list[Figure]:
+    """The same commits in two clusters, one with keys; they take turns, to share any noise."""
+    base.mkdir()
+    took_ms: dict[bool, list[float]] = {False: [], True: []}
+    with ExitStack() as owned:
+        labs = {keys: owned.enter_context(lab(base / str(keys), 3, keys=keys)) for keys in took_ms}
+        commit = {keys: _committer(cluster, owned) for keys, cluster in labs.items()}
+        for number in range(2 * COMMITS):
+            progress(f"keys: commit {number + 1} of {2 * COMMITS}")
+            for keys in sorted(took_ms, reverse=number % 2 == 1):
+                took_ms[keys].append(commit[keys]())
+    plain_ms, keyed_ms = (percentile(values, 0.5) for values in took_ms.values())
+    note = f"n={2 * COMMITS}, 3 nodes"
+    return [
+        Figure("keys", "commit in plain text, p50", plain_ms, "ms", note=note),
+        Figure("keys", "commit with keys, p50", keyed_ms, "ms", note=note),
+        Figure("keys", "with keys / plain text", keyed_ms / plain_ms, "x", KEYS_AIM_RATIO),
+    ]
+
+
+def _committer(cluster: Lab, owned: ExitStack) -> Callable[[], float]:
+    """Each call makes one timed commit and returns its milliseconds."""
+    cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
+    spare = str(cluster.image("spare", IMAGE_MIB))
+    client = owned.enter_context(cluster.writer().client())
+
+    def commit() -> float:
+        client.call(Verb.ADD, MemberArgs(str(uuid.uuid4()), "r", spare))
+        device = next(m.uuid for m in cluster.detail("r").members if m.state == "spare")
+        remove = partial(client.call, Verb.REMOVE, MemberArgs(str(uuid.uuid4()), "r", device))
+        return _timed_ms(remove)
+
+    return commit
 
 
 def _timed_ms(call: Callable[[], object]) -> float:

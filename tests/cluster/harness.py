@@ -25,6 +25,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from mdcluster.config.keystore import keygen
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
@@ -233,6 +234,7 @@ class Cluster:
         self.clusterips = base / "clusterips"
         self._settings = settings if default_timings else with_short_timings(settings)
         self.daemons: dict[str, Daemon] = {}
+        self.keys: dict[str, list[str]] = {}
         names = [chr(ord("a") + number) for number in range(nodes)]
         for name, port in zip(names, free_ports(nodes), strict=True):
             self.daemons[name] = self._daemon(name, port)
@@ -251,8 +253,17 @@ class Cluster:
     def write_clusterips(self, names: Iterable[str] | None = None) -> None:
         """Lines of these nodes (default: all)."""
         chosen = self.daemons if names is None else names
-        lines = (f"127.0.0.1:{self.daemons[name].port} {name}\n" for name in chosen)
+        lines = (self._line(name) for name in chosen)
         self.clusterips.write_text("".join(lines))
+
+    def _line(self, name: str) -> str:
+        keys = "".join(f" key={key}" for key in self.keys.get(name, ()))
+        return f"127.0.0.1:{self.daemons[name].port} {name}{keys}\n"
+
+    def use_keys(self) -> None:
+        """Give every node a key in clusterips."""
+        self.keys = {name: [keygen(d.state_dir).public] for name, d in self.daemons.items()}
+        self.write_clusterips()
 
     def __getitem__(self, name: str) -> Daemon:
         return self.daemons[name]

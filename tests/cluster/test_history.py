@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.tools import mdcadm
 from tests.cluster.harness import Daemon
 from tests.cluster.proof import FAST, ProofCluster
@@ -15,7 +16,7 @@ pytestmark = pytest.mark.cluster
 
 Capture = pytest.CaptureFixture[str]
 IMAGE_MIB = 13
-HOST = os.uname().nodename
+ME = f"{user_name(own_credentials().login_uid)}@{safe_name(os.uname().nodename)}"
 
 
 def ran(daemon: Daemon, capsys: Capture, *words: str) -> str:
@@ -38,28 +39,27 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         writer = cluster.writer()
         follower, other = (daemon for daemon in cluster.living if daemon is not writer)
         images = [str(cluster.image(f"m{leg}", IMAGE_MIB)) for leg in range(2)]
-        monkeypatch.setenv("SUDO_USER", "ann")
+        monkeypatch.setenv("SUDO_USER", "ann")  # not a credential
         ran(follower, capsys, "--create", "/dev/md/r", "-l1", "-n2", *images)
         cluster.until_in_sync("r")
-        monkeypatch.setenv("SUDO_USER", "bob")
         ran(other, capsys, "/dev/md/r", "--fail", images[0])
         told = {}
         for daemon in cluster.living:
-            daemon.until("changed", by=f"bob@{HOST}")
+            daemon.until_line(lambda line: "-> faulty" in line.get("what", ""), "the failure")
             found = [e for e in entries(daemon, capsys, "r") if e["event"] == "changed"]
             told[daemon.name] = [(e["term"], e["by"], e["text"]) for e in found]
             assert all(e["on"] == daemon.name and e["array"] == "r" for e in found)
         assert told["a"] == told["b"] == told["c"]
         first, *middle, last = told["a"]
-        assert first[1].startswith("ann@") and first[2].startswith("new array r: raid1")
+        assert first[1] == ME and first[2].startswith("new array r: raid1")
         assert any(by == writer.name and "pass: none -> resync" in text for _, by, text in middle)
-        assert last[1].startswith("bob@") and "in sync, role 0 -> faulty" in last[2]
+        assert last[1] == ME and "in sync, role 0 -> faulty" in last[2]
 
         assert mdcadm.main(["/dev/md/r", "--fail", images[1], f"--socket={other.socket}"]) == 1
         capsys.readouterr()
         asked, refused = entries(other, capsys, "r")[-2:]
         assert (asked["event"], refused["event"]) == ("asked", "refused")
-        assert asked["by"] == refused["by"] == f"bob@{HOST}"
+        assert asked["by"] == refused["by"] == ME
         assert images[1] in asked["text"] and "why=" in refused["text"]
 
         before = entries(follower, capsys)
@@ -71,4 +71,4 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         assert [e["number"] for e in after] == list(range(1, len(after) + 1))
         assert [e["event"] for e in after].count("daemon_started") == 2
         lines = ran(follower, capsys, "--history", "/dev/md/r").splitlines()
-        assert sum(f"(asked by bob@{HOST})" in line for line in lines) == 1  # not asked of this one
+        assert sum(f"(asked by {ME})" in line and "faulty" in line for line in lines) == 1

@@ -117,6 +117,7 @@ class DemoCluster(Cluster):
 
     def __init__(self, base: Path) -> None:
         super().__init__(base, settings=SETTINGS, default_timings=True)
+        self.use_keys()
         self.feed = Feed(list(self.daemons.values()))
         self.changes_s: list[float] = []
 

@@ -185,6 +185,7 @@ def told(scene: Scene) -> object:
     if status is not None:
         status = status._replace(
             lease_ms_left=None,
+            refused=(),
             waiting=tuple(_undated(wait) for wait in lasting(status.waiting)),
             nodes=tuple(
                 node._replace(links=tuple(link._replace(rtt_us=None) for link in node.links))

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -89,10 +90,10 @@ def test_a_daemon_that_tells_the_same_page_for_ever_ends_it(
 
 
 def test_a_proposal_says_who_asks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SUDO_USER", "x/y @" + "z" * 100)
+    monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_name="x/y @" + "z" * 100))
     who, _, rest = proposal().partition("/")
     user, _, host = who.partition("@")
     assert user == "x_y__" + "z" * 27 and host
     assert len(rest) == 36
-    monkeypatch.delenv("SUDO_USER")
+    monkeypatch.undo()
     assert proposal().partition("@")[0]

@@ -1,0 +1,73 @@
+"""Access to the control socket: the read-only group, and the names of those who change things."""
+
+import asyncio
+import grp
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from mdcluster.control.credentials import Credentials, user_name
+from mdcluster.control.protocol import Request
+from mdcluster.control.verbs import Verb
+
+READ_ONLY_VERBS: Final = frozenset(
+    {
+        Verb.STATUS,
+        Verb.ARRAYS,
+        Verb.DETAIL,
+        Verb.MDSTAT,
+        Verb.WHY,
+        Verb.WAIT,
+        Verb.EVENTS,
+        Verb.HISTORY,
+    }
+)
+READERS_MAX: Final = 16
+"""Counted apart from other clients, so that readers cannot lock root out."""
+READER_PAUSE_S: Final = 0.01
+"""Between two requests of all readers together, so that they cannot starve the heartbeats."""
+LOOKUP_MAX_S: Final = 1.0
+
+
+class Caller(NamedTuple):
+    """The names for :class:`Credentials`."""
+
+    user: str
+    login: str
+
+
+class UserNames:
+    """Cached, and looked up in a thread: a directory service may hang."""
+
+    def __init__(self) -> None:
+        self._lookups: dict[int, asyncio.Future[str]] = {}
+
+    async def caller(self, credentials: Credentials) -> Caller:
+        return Caller(await self._name(credentials.uid), await self._name(credentials.login_uid))
+
+    async def _name(self, uid: int) -> str:
+        if uid == 0:
+            return "root"
+        if uid not in self._lookups:
+            self._lookups[uid] = asyncio.get_running_loop().run_in_executor(None, user_name, uid)
+        lookup = self._lookups[uid]
+        if not lookup.done():
+            await asyncio.wait([lookup], timeout=LOOKUP_MAX_S)
+        return lookup.result() if lookup.done() else str(uid)
+
+
+def is_read_only(request: Request) -> bool:
+    """Dry runs are not: they open devices that the client names."""
+    return request.verb in READ_ONLY_VERBS and not request.dry_run
+
+
+def group_id(name: str) -> int | None:
+    try:
+        return grp.getgrnam(name).gr_gid if name else None
+    except KeyError:
+        return None
+
+
+def group_warnings(name: str) -> Iterator[str]:
+    """Not an error: arrays must start even if monitoring cannot."""
+    if name and group_id(name) is None:
+        yield f"control.read_group: there is no group {name!r}; create it and restart mdclusterd"

@@ -1,0 +1,49 @@
+"""Who is at the other end of the control socket, according to the kernel."""
+
+import os
+import pwd
+import re
+import socket
+import struct
+from typing import Final, NamedTuple
+
+_UCRED: Final = struct.Struct("iII")
+_NO_LOGIN: Final = 0xFFFFFFFF
+_NAME_CHARS_MAX: Final = 32
+
+
+class Credentials(NamedTuple):
+    """``login_uid``: the user who logged in, which sudo and su keep; ``uid`` if there is none."""
+
+    uid: int
+    login_uid: int
+
+
+def peer_credentials(sock: socket.socket) -> Credentials:
+    pid, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    return _of_process(pid, uid)
+
+
+def own_credentials() -> Credentials:
+    return _of_process(os.getpid(), os.geteuid())
+
+
+def user_name(uid: int) -> str:
+    """Safe inside a proposal id. May block on a directory service."""
+    try:
+        return safe_name(pwd.getpwuid(uid).pw_name)
+    except KeyError:
+        return str(uid)
+
+
+def safe_name(text: str) -> str:
+    return re.sub(r"[^\w.-]", "_", text, flags=re.ASCII)[:_NAME_CHARS_MAX]
+
+
+def _of_process(pid: int, uid: int) -> Credentials:
+    try:
+        with open(f"/proc/{pid}/loginuid") as file:
+            login_uid = int(file.read())
+    except (OSError, ValueError):
+        login_uid = _NO_LOGIN
+    return Credentials(uid, uid if login_uid == _NO_LOGIN else login_uid)
