@@ -25,7 +25,7 @@ HOST_FILES := \
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint unit scenarios planted cluster sim bench tools clean
+.PHONY: help demo test lint unit scenarios planted cluster sim bench fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
 help: ## this list
@@ -90,6 +90,11 @@ lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (K
 
 bench: $(READY) ## the figures of docs/PERFORMANCE.md
 	$(BIN)/python -m tests.bench
+
+fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)
+	@$(BIN)/python -c 'import atheris' 2>/dev/null \
+		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[fuzz]'
+	$(BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
 
 tools: ## the tools that tests compare with: installed if root, named if not
 	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio
