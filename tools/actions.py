@@ -373,6 +373,11 @@ class Changer:
         self._output.say(text)
         if reply.text not in text and self._command.verbosity > 0:
             self._output.say(reply.text)
+        if verb is Verb.CREATE and reply.data is not None:
+            started = build(Started, reply.data, "answer to create", strict=False)
+            if started.nbd_uri:
+                result["nbd_uri"] = started.nbd_uri
+                self._output.say(f"NBD address on this node: {started.nbd_uri}")
 
     def _refused(self, error: RefusedError, **what: str) -> None:
         self.results.append(
