@@ -337,6 +337,7 @@ class AdoptArray:
     state: ArrayState
     paths: tuple[str, ...]
     events: int
+    clustered: bool = added(False)  # from md-cluster: an older writer would drop its bitmaps
 
     @property
     def members(self) -> tuple[NewMember, ...]:
@@ -362,6 +363,7 @@ class StartArray:
     force: bool = False
     run: bool = False  # start even if degraded now
     readonly: bool = False
+    omit: tuple[DeviceId, ...] = added(())  # not listed by the user: treated as missing
 
 
 @dataclass(frozen=True, slots=True)

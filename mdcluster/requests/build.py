@@ -148,7 +148,10 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> 
             raise RequestError(
                 f"{shown(name)} is not a member of array {state.name}: {_whose(seen, arrays)}"
             )
-    return Wish(StartArray(state.uuid, args.force, args.run, args.readonly), args.force)
+    listed = {looks[name].device for name in args.devices}
+    unlisted = (m.device for m in state.writable if m.role >= 0 and m.device not in listed)
+    omit = tuple(unlisted) if listed and not state.running else ()
+    return Wish(StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit), args.force)
 
 
 def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> ArrayState:

@@ -61,7 +61,8 @@ class Changes:
 
     def change_assemble(self, array: str, *options: str) -> m.Change:
         readonly = "readonly" in options
-        return m.StartArray(m.ArrayId(array), run="run" in options, readonly=readonly)
+        omit = tuple(m.DeviceId(word[5:]) for word in options if word.startswith("omit="))
+        return m.StartArray(m.ArrayId(array), run="run" in options, readonly=readonly, omit=omit)
 
     def change_stop(self, array: str) -> m.Change:
         return m.StopArray(m.ArrayId(array))

@@ -292,25 +292,36 @@ class Preparing:
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
     ) -> "Opened | str":
         """Who runs the array after this round, and which members go first; or why it fails."""
-        found = self._missing(round_, force)
+        unlisted = _unlisted(change, state)
+        found = {life: lacks | unlisted for life, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(life for life, missing in found.items() if not missing))
         if able:
             return Opened(able, self._left_out(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
         text = why or _why_not(found, self._env) or self._problem(round_)
+        if unlisted and gone == unlisted:
+            text = f"members not among the devices given: {', '.join(unlisted)}"
         if not isinstance(change, StartArray):
             return text
         failures = _failures(state, gone)
         if failures and change.run:
             runners = [x for x, m in found.items() if set(m) <= set(gone)]
+            if force:
+                failures += self._left_out(state, round_, failures)
             return Opened(tuple(sorted(runners)), failures)
         hint = "to start it without them, use --run"
         if found and not failures:
             hint = "no node can start it without them"
         return f"{state.name}: {text}; {hint}"
 
-    def _left_out(self, state: ArrayState, round_: Round) -> tuple[FailMember, ...]:
+    def _left_out(
+        self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()
+    ) -> tuple[FailMember, ...]:
         """Old copies, the oldest first, that the array can do without: --force takes the others."""
+        for failure in first:
+            after = apply_change(state, failure, others=())
+            assert not isinstance(after, Refused)  # _failures has tried them
+            state = after
         projected = self._ledger.projected.get(round_.array, ZERO)
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
@@ -396,6 +407,11 @@ class Preparing:
 
 def _openable(state: ArrayState) -> tuple[DeviceId, ...]:
     return tuple(m.device for m in state.writable)
+
+
+def _unlisted(change: Change, state: ArrayState) -> Missing:
+    omit = change.omit if isinstance(change, StartArray) else ()
+    return {device: "not listed in --assemble" for device in _openable(state) if device in omit}
 
 
 def _former(state: ArrayState, device: DeviceId) -> Member:
