@@ -8,12 +8,20 @@ from dataclasses import replace
 from uuid import UUID, uuid4
 
 from mdcluster.control.verbs import MISSING, CreateArgs
-from mdcluster.core.model import MEMBERS_MAX, ArrayId, ArrayState, CreateArray, DeviceId, NewMember
+from mdcluster.core.model import (
+    MEMBERS_MAX,
+    ArrayId,
+    ArrayState,
+    CreateArray,
+    DeviceId,
+    ForgetArray,
+    NewMember,
+)
 from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.devnames import plain_name
-from mdcluster.errors import IF_MEANT
+from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
 from mdcluster.metadata import bitmap
@@ -30,6 +38,31 @@ from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.build import Looks, NewUuid, Wish, look_at
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import shown, uuid_in
+
+
+def create_over(
+    args: CreateArgs, looks: Looks, arrays: Sequence[ArrayState], now_s: int
+) -> tuple[Wish, ...]:
+    """As `create`, but a stopped array of that name is replaced if one of its members is reused."""
+    old = next((state for state in arrays if state.name == plain_name(args.name)), None)
+    reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
+    unasked = args.force and not args.run  # --force skips the question, but is no answer to it
+    if old is None or not reused or unasked or old.active or old.running or old.released:
+        return (create(args, looks, arrays, now_s),)
+    if uuid_in(args.uuid or "") == uuid_in(old.uuid):
+        raise RequestError(
+            f"cannot create {old.name} with the UUID of the array that it replaces, whose disks "
+            "would pass for members; leave out --uuid, or --zero-superblock all of them first"
+        )
+    try:
+        # Unconfirmed, this always raises: the reused member has a superblock.
+        wish = create(args, looks, [state for state in arrays if state is not old], now_s)
+    except RequestError as error:
+        if error.refusal.code != Code.NEEDS_CONFIRMATION:
+            raise
+        cause = f"{error.refusal.cause}; the stopped array {old.name} would be replaced"
+        raise RequestError(Reason(Code.NEEDS_CONFIRMATION, cause, IF_OVERWRITTEN)) from None
+    return Wish(ForgetArray(old.uuid)), wish
 
 
 def create(

@@ -1,7 +1,7 @@
 """Verbs to wishes: reads the devices that a request names, then lets `build` decide."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -37,7 +37,7 @@ from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.look import Look
 from mdcluster.requests import build
 from mdcluster.requests.build import Wish
-from mdcluster.requests.creation import create
+from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, shown, with_paths
 from mdcluster.requests.views import alive, names_of, states_of
@@ -83,13 +83,14 @@ class Requests:
         """
         if isinstance(args, CreateArgs):
             looks = await self._devices.look(build.devices_named(args))
-            return (create(args, looks, states_of(self._view()), self._now_s()),)
+            return create_over(args, looks, states_of(self._view()), self._now_s())
         if isinstance(args, AdoptArgs):
             return (await self._adopt(args),)
         if isinstance(args, ReleaseArgs):
             return (build.release(args, states_of(self._view())),)
         if isinstance(args, AssembleArgs):
             looks = await self._devices.look(build.devices_named(args))
+            await self._refuse_copies(looks.values())
             return (build.assemble(args, states_of(self._view()), looks),)
         if isinstance(args, StopArgs):
             wish = build.forget if verb is Verb.FORGET else build.stop
@@ -117,6 +118,17 @@ class Requests:
         if verb is Verb.TRANSFER:
             return build.transfer(args, names, there)
         return build.admit(args, view.cluster, names, there)
+
+    async def _refuse_copies(self, listed: Collection[Look]) -> None:
+        """Members are found by UUID, so listing a snapshot would start the original."""
+        present = await self._devices.present() if listed else {}
+        paths = {x.path: present[x.device] for x in listed if x.device and x.device in present}
+        members = await self._devices.look(paths.values())
+        for path, member in paths.items():
+            if all(one.identity != members[member].identity for one in listed):
+                raise RequestError(
+                    f"{path} is a copy of member {member}, or another path to it; list {member}"
+                )
 
     async def _adopt(self, args: AdoptArgs) -> Wish:
         """MdclusterError tells what stands against one of the members."""

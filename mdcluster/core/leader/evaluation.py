@@ -97,7 +97,10 @@ class Evaluation:
             return Refused(Reason(Code.NOT_FOUND, f"{track.key} is not an array"))
         if state is not None and self._is_going(track):
             return Refused(f"{state.name} is being removed from the cluster")
-        others, projected = self.others(track.key), self._ledger.projected_at(track.key)
+        first = tuple(first)
+        forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
+        others = tuple(other for other in self.others(track.key) if other.uuid not in forgotten)
+        projected = self._ledger.projected_at(track.key)
         before = (step for step in first if isinstance(step, ArrayChange))
         endings = self._endings(state)
         for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
