@@ -11,12 +11,14 @@ from dataclasses import dataclass, replace
 from uuid import UUID
 
 from mdcluster.core.model import AdoptArray, ArrayId, ArrayState, DeviceId, Member, MemberState
+from mdcluster.core.rules.adoption import IMPORTED_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, data_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.metadata import bitmap
 from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.clustered import dirty_extents, is_clustered
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import Where
 from mdcluster.metadata.layout import PROFILES, AreaLayout, plan_area
@@ -50,6 +52,7 @@ class Plain:
     superblock: Superblock
     beside: Beside
     header: Header | None
+    has_node_bits: bool = False  # md-cluster left dirty bits, and they can be imported
 
 
 def read_plain(path: str, force: bool) -> Plain:
@@ -74,9 +77,14 @@ def read_plain(path: str, force: bool) -> Plain:
         )
     check_features(superblock, path, guarded=force)
     with DeviceReader(path) as device:
-        beside = read_beside(device, superblock)
+        beside, extents = read_beside(device, superblock), None
+        if is_clustered(superblock):
+            extents = dirty_extents(device, superblock)
+            # md-cluster leaves the offset at 0 even after a clean stop.
+            interrupted = superblock.resync_offset_sectors not in (0, MAX_SECTOR)
+            beside = replace(beside, dirty=extents is None or interrupted)
     header = found.header if superblock.guarded else None
-    return Plain(path, identity, found.size_bytes, superblock, beside, header)
+    return Plain(path, identity, found.size_bytes, superblock, beside, header, bool(extents))
 
 
 def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
@@ -94,7 +102,11 @@ def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
     if problem := name_problem(state.name):
         raise MembersError(f"{problem}; give --name")
     return AdoptArray(
-        state.uuid, state, tuple(one.path for one in members), newest.superblock.events
+        state.uuid,
+        state,
+        tuple(one.path for one in members),
+        newest.superblock.events,
+        clustered=is_clustered(newest.superblock),
     )
 
 
@@ -241,12 +253,17 @@ def _state(members: Sequence[Plain], newest: Superblock, name: str | None) -> Ar
         set_name=newest.set_name if name is None and newest.set_name != own else "",
     )
     area, bitmap_chunk = _area(members, array_size_sectors(state))
+    resync = _resync_sectors(members, state)
+    has_bits = any(
+        one.has_node_bits and _role(one.superblock, newest) <= ROLE_MAX for one in members
+    )
     return replace(
         state,
+        slots=(IMPORTED_SLOT,) if has_bits and resync is None else (),
         slot_count=area.slot_count,
         slot_pages=area.slot_bytes // BLOCK,
         bitmap_chunk_sectors=bitmap_chunk,
-        resync_sectors=_resync_sectors(members, state),
+        resync_sectors=resync,
     )
 
 
@@ -287,6 +304,8 @@ def _resync_sectors(members: Sequence[Plain], state: ArrayState) -> int | None:
     held = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
     if any(one.beside.dirty or one.superblock.guarded for one in held):
         return 0
+    if clustered := sum(is_clustered(one.superblock) for one in held):
+        return None if clustered == len(held) else 0
     position = min(one.superblock.resync_offset_sectors for one in held)
     if position == MAX_SECTOR:
         return None

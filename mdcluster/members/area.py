@@ -39,7 +39,7 @@ from mdcluster.members.look import Hold, Identity, hold, identity_of
 from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
 from mdcluster.members.projection import project, uuid_of
 from mdcluster.members.proof import Standing, prove, refuse_newer
-from mdcluster.members.slots import area_layout
+from mdcluster.members.slots import area_layout, import_node_bits
 from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.cluster_area import Header, NodeEntry
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -205,6 +205,8 @@ def _settle(
     else:
         _refuse_older(path, standing.superblock, writing)
         header = _kept_header(header, writing, gated)
+    if standing.superblock is not None:
+        import_node_bits(path, state, member, standing.superblock, gated)
     voter = _ring_of(header, uuid_of(writing.me, "node"))
     assert voter is not None
     with DeviceReader(path) as reader:

@@ -8,13 +8,16 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mdcluster.core.model import ArrayState, Member
+from mdcluster.core.rules.adoption import IMPORTED_SLOT
+from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import MembersError
 from mdcluster.members.projection import uuid_of
 from mdcluster.members.proof import prove
+from mdcluster.metadata import clustered
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.layout import AreaLayout, area_with
-from mdcluster.metadata.superblock import BLOCK, SECTOR
+from mdcluster.metadata.superblock import BLOCK, SECTOR, Superblock
 
 
 def area_layout(state: ArrayState) -> AreaLayout:
@@ -41,6 +44,24 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
             f"{area.slot_count}"
         )
     return area.slot_offset_bytes(index) // SECTOR
+
+
+def import_node_bits(
+    path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
+) -> None:
+    """Copy md-cluster's dirty bits into their slot.
+
+    This comes before md-cluster's superblock is replaced, so a later writer can repeat it.
+    """
+    if IMPORTED_SLOT not in state.slots or not clustered.is_clustered(superblock):
+        return
+    if member not in state.in_sync:
+        return  # mdadm fills a spare's bitmap with ones
+    with DeviceReader(path) as reader:
+        extents = clustered.dirty_extents(reader, superblock)
+    area, size_sectors = area_layout(state), array_size_sectors(state)
+    bits = clustered.as_slot(extents, size_sectors, state.bitmap_chunk_sectors, area.slot_bytes)
+    gated.write(area.slot_offset_bytes(IMPORTED_SLOT.index), bits)
 
 
 def zero_slot(

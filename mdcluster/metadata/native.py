@@ -29,6 +29,7 @@ from mdcluster.metadata.superblock import (
 NEAR_BYTES: Final = layout.AREA_OFFSET_BYTES - 4096
 """What stock md keeps may reach up to the nonce block, no further."""
 
+FEATURE_CLUSTERED: Final = 0x100
 BITMAP_MAGIC: Final = 0x6D746962
 BITMAP_VERSIONS: Final = (3, 4)
 BITMAP_CLUSTERED: Final = 5
@@ -47,7 +48,7 @@ _NAMES: Final = (
     (16, "a replacement in progress: let it finish under mdadm first"),
     (32, "a reshape in progress: let it finish under mdadm first"),
     (64, "a reshape in progress: let it finish under mdadm first"),
-    (256, "a bitmap of a clustered md array: take it out with mdadm --grow --bitmap=none"),
+    (256, "the md-cluster flag without a bitmap"),
     (512, "a write journal"),
     (1024, "a partial parity log"),
     (2048, "partial parity logs"),
@@ -112,6 +113,8 @@ def check_features(superblock: Superblock, path: str, *, guarded: bool = False) 
     if superblock.pad0 or any(superblock.pad3[4:]):  # as for the kernel (md.c, super_1_load)
         raise UnsupportedError(Where(path), "it has something that only a newer md knows")
     known = FEATURE_BITMAP | FEATURE_BAD_BLOCKS
+    if superblock.feature_map & FEATURE_BITMAP:
+        known |= FEATURE_CLUSTERED
     if guarded and superblock.guarded:  # no mdadm could let a recovery finish
         known |= GUARD_BIT | FEATURE_RECOVERY | FEATURE_REPLACEMENT
     rest = superblock.feature_map & ~known

@@ -14,6 +14,9 @@ from mdcluster.core.model import (
     AdoptArray,
     ArrayChange,
     ArrayState,
+    Life,
+    NodeId,
+    Slot,
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
@@ -23,6 +26,9 @@ from mdcluster.core.rules.statecheck import validate
 
 EVENTS_MAX = 1 << 63
 """An adopted array's events leave this cluster as many terms as it can ever use."""
+
+IMPORTED_SLOT = Slot(0, Life(NodeId("md-cluster"), "adopted"), dirty=True)
+"""Takes the dirty bits of all md-cluster nodes; resynced like the slot of a crashed node."""
 
 
 def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
@@ -35,7 +41,8 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
             f"cannot adopt the array: {'; '.join(problems) or 'the request is inconsistent'}",
         )
     name = f"cannot adopt {state.name!r}"
-    ran = state.running or state.slots or state.sync or state.released or not state.active
+    slots = set(state.slots) - ({IMPORTED_SLOT} if change.clustered else set())
+    ran = state.running or slots or state.sync or state.released or not state.active
     if ran or state.former_sectors is not None:
         return Reason(Code.INVALID, f"{name}: the request does not describe a plain md array")
     if not 0 <= change.events < EVENTS_MAX:

@@ -87,7 +87,7 @@ def test_what_lies_where_the_area_would_be_is_refused(
         beside(array.paths[0], replace(array.superblocks[0], **changes))  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("bit", [2, 4, 16, 64, 128, 256, 512, 1024, sb.GUARD_BIT])
+@pytest.mark.parametrize("bit", [2, 4, 16, 64, 128, 512, 1024, sb.GUARD_BIT])
 def test_features_that_cannot_be_adopted(tmp_path: Path, bit: int) -> None:
     one = replace(plain.plain_array(tmp_path).superblocks[0], feature_map=bit | 1)
     with pytest.raises(UnsupportedError, match="it has"):
