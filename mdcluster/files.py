@@ -30,7 +30,7 @@ def _read(fd: int, most: int) -> bytes:
     data = bytearray()
     while len(data) < most:
         if not ready.poll(PATIENCE_S * 1000):
-            raise TimeoutError(errno.ETIMEDOUT, f"nothing comes out of it for {PATIENCE_S:g} s")
+            raise TimeoutError(errno.ETIMEDOUT, f"read timed out after {PATIENCE_S:g} s")
         piece = os.read(fd, most - len(data))
         if not piece:
             break

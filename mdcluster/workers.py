@@ -78,8 +78,8 @@ class Workers:
         turn = self._turns.setdefault(key, _Turn())
         if turn.late:
             raise AccessLateError(
-                f"{key}: an earlier access has missed its deadline and not returned yet; "
-                "the device hangs, see the kernel log"
+                f"{key}: an earlier I/O request timed out and is still pending; the device hangs, "
+                "see the kernel log"
             )
         turn.users += 1
         loop = asyncio.get_running_loop()
@@ -95,7 +95,7 @@ class Workers:
         if self._threads >= self._threads_max:
             turn.lock.release()
             self._leave(key, turn)
-            raise AccessLateError(f"{key}: {self._threads} accesses to devices do not return")
+            raise AccessLateError(f"{key}: {self._threads} device I/O requests are hung")
         future = self._start(key, turn, call)
         while True:
             done, _ = await asyncio.wait({future}, timeout=max(end_s - loop.time(), 0))

@@ -53,7 +53,7 @@ VIEWS: Final = {
     ),
     "checkpoint": View(
         inspect_views.checkpoints,
-        "how far resync and recovery are",
+        "progress of resync and recovery",
         "mdcinspect checkpoint /dev/sdb /dev/sdc",
         rings=True,
     ),
@@ -71,35 +71,35 @@ VIEWS: Final = {
     ),
     "quorum-disk": View(
         inspect_quorum.quorum,
-        "what the voters left on the disks: nodes, lives, newest commits, nonces",
+        "cluster records on the disks: nodes, incarnations, newest commits, nonces",
         "mdcinspect quorum-disk /dev/sdb /dev/sdc",
         rings=True,
     ),
     "compare": View(
         inspect_compare.compare,
-        "members of one array side by side: what differs, which one wins, and why",
+        "differences between the members of an array, and which one is current",
         "mdcinspect compare /dev/sdb /dev/sdc",
         rings=True,
     ),
     "verify": View(
         inspect_verify.verify,
-        "whether all of it is whole and fits together; each finding one line",
+        "damaged or inconsistent metadata, one finding per line",
         "mdcinspect verify /dev/sdb /dev/sdc && echo sound",
         rings=True,
     ),
 }
-_RULES: Final = """\
-Members are opened read-only; a running array is not disturbed. What is read of one
-that is written meanwhile is read again until it is of one moment.
-Exit codes: 0 fine, 1 damage found, 2 wrong usage or a device cannot be opened.
-"""
+_RULES: Final = (
+    "Members are opened read-only; a running array is not disturbed. Metadata that\nchanges "
+    "during a read is read again.\nExit codes: 0 fine, 1 damage found, 2 wrong usage or a device "
+    "cannot be opened.\n"
+)
 
 
 def _parser() -> argparse.ArgumentParser:
     views = "\n".join(f"  {name:<12} {view.text}" for name, view in VIEWS.items())
     parser = argparse.ArgumentParser(
         prog="mdcinspect",
-        description="Show what is written on md members: devices or image files.",
+        description="Show the metadata on md members (devices or image files).",
         epilog=f"views:\n{views}\n\n{_example(VIEWS['checkpoint'], VIEWS['rings'])}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -31,8 +31,8 @@ from mdcluster.errors import MdclusterError
 Identity = tuple[int, int]
 """What a path leads to: (device, inode) of a file, (0, device number) of a block device."""
 UNREADABLE_SLOT = (
-    "array %s: %s: the bitmap slot at sector %d cannot be read, so all of the array is copied;"
-    " see whether that disk has to be replaced"
+    "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
+    "resynced; check that disk"
 )
 """What either driver logs: see `MdDriver.merge_bits`."""
 

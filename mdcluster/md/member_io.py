@@ -154,8 +154,8 @@ class MemberIo:
         """DriverError while a late write may still land on the device."""
         if late := self._settings.late.count(self.identity):
             raise DriverError(
-                f"{self.path}: {late} write(s) that missed their deadline have not returned yet and"
-                " may still land on it; wait for them, or restart this host"
+                f"{self.path}: {late} timed-out write(s) are still in flight and may yet reach "
+                "the disk; wait for them, or restart this host"
             )
 
     async def read(
@@ -318,7 +318,7 @@ def _outcome(access: "asyncio.Future[_T]", path: str) -> _T:
 
 
 def _given_up(path: str) -> OSError:
-    return OSError(errno.ENODEV, "the member is out of use", path)
+    return OSError(errno.ENODEV, "the member is no longer in use", path)
 
 
 def _close_late(future: "asyncio.Future[_Opened]") -> None:
@@ -415,7 +415,7 @@ def _check_whole(fd: int, size_bytes: int, path: str) -> None:
     if not status.st_nlink:
         raise OSError(errno.ENXIO, "the image file was removed", path)
     if status.st_size < size_bytes:
-        raise OSError(errno.ENXIO, f"ends at byte {status.st_size}, it was longer", path)
+        raise OSError(errno.ENXIO, f"was truncated at byte {status.st_size}", path)
 
 
 def _probe_align(fd: int) -> int:
@@ -437,7 +437,7 @@ def _read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None
     while done < len(buffer):
         count = os.preadv(fd, [buffer[done:]], offset_bytes + done)
         if count == 0:
-            raise OSError(errno.EIO, f"ends at byte {offset_bytes + done}, it was longer", path)
+            raise OSError(errno.EIO, f"was truncated at byte {offset_bytes + done}", path)
         done += count
 
 
@@ -447,5 +447,5 @@ def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path
     while done < len(data):
         count = os.pwritev(fd, [data[done:]], offset_bytes + done, flags)
         if count == 0:
-            raise OSError(errno.EIO, f"takes no more at byte {offset_bytes + done}", path)
+            raise OSError(errno.EIO, f"short write at byte {offset_bytes + done}", path)
         done += count

@@ -80,6 +80,6 @@ def _private(path: Path, key: str) -> Path:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"directory {path} cannot be made: {error.strerror}; check [paths] {key}"
+            f"cannot create directory {path}: {error.strerror}; check [paths] {key}"
         ) from None
     return path

@@ -180,6 +180,6 @@ def geometry_of(state: ArrayState) -> Geometry:
             " of 8 or more"
         )
     raise GeometryError(
-        f"array {state.name}: level {state.level} with layout {state.layout:#x} on"
-        f" {state.raid_disks} devices is not supported; raid1 and raid10 near are"
+        f"array {state.name}: level {state.level} with layout {state.layout:#x} on "
+        f"{state.raid_disks} devices is not supported; use raid1 or raid10 near"
     )

@@ -114,9 +114,9 @@ def _out_of_bounds(superblock: Superblock) -> Iterator[str]:
     roles = Counter(role for role in superblock.dev_roles if role <= ROLE_MAX)
     for role, count in sorted(roles.items()):
         if role >= superblock.raid_disks:
-            yield f"role {role} is given away in an array of {superblock.raid_disks} devices"
+            yield f"role {role} is assigned in an array of {superblock.raid_disks} devices"
         if count > 2:
-            yield f"role {role} is given away {count} times; a replacement makes it two"
+            yield f"role {role} is assigned {count} times; the limit is two, during a replacement"
 
 
 def internal_bitmap(superblock: Superblock, head: BitmapHead, path: str) -> Iterator[MetadataError]:
@@ -133,7 +133,7 @@ def internal_bitmap(superblock: Superblock, head: BitmapHead, path: str) -> Iter
     if not head.plausible:
         text = f"no internal bitmap where the superblock has one (magic {head.magic:08x})"
     elif head.uuid != superblock.set_uuid.bytes:
-        text = f"the internal bitmap is that of array {md_uuid(UUID(bytes=head.uuid))}"
+        text = f"the internal bitmap belongs to array {md_uuid(UUID(bytes=head.uuid))}"
     else:
         return
     advice = "md may refuse the array; mdadm --assemble --update=no-bitmap starts it without"
@@ -146,16 +146,16 @@ def area_agrees(superblock: Superblock, header: Header, path: str) -> Iterator[M
     if not superblock.guarded:
         yield UnfinishedError(
             where,
-            f"cluster area of cluster {header.cluster_name!r} for this very array, whose "
-            "superblock is that of a plain one",
-            "an adoption or a release was cut short; the cluster's writer finishes it",
+            f"the superblock is plain md, but cluster {header.cluster_name!r} has a cluster area "
+            "for this array",
+            "an adoption or a release was interrupted; the cluster's writer will finish it",
         )
     covered = layout.covered_sectors(superblock)
     if superblock.guarded and covered != header.covered_sectors:
         yield DamagedError(
             where,
             f"bitmaps cover {header.covered_sectors} sectors, the array has {covered}",
-            "a change of its size was cut short; the next writer repairs it",
+            "a resize was interrupted; the next writer repairs it",
         )
 
 
@@ -168,7 +168,7 @@ def node_table(header: Header, path: str) -> Iterator[MetadataError]:
     given += [f"bitmap slot {slot}" for slot in slots]
     for what, count in Counter(given).items():
         if count > 1:
-            text = f"{what} stands {count} times in the table of nodes"
+            text = f"{what} occurs {count} times in the node table"
             yield DamagedError(where, text, "the next commit that changes the table repairs it")
     for slot in sorted(set(slots)):
         if slot >= header.area.slot_count:

@@ -177,12 +177,12 @@ def decode_header(raw: bytes, where: Where) -> Header:
     """
     if len(raw) < HEADER_BYTES:
         raise TooSmallError(
-            where, f"{len(raw)} bytes are no header", f"{HEADER_BYTES} bytes are needed"
+            where, f"{len(raw)} bytes are too few for a header", f"{HEADER_BYTES} bytes are needed"
         )
     raw = raw[:HEADER_BYTES]
     if raw[:8] != HEADER_MAGIC:
         raise NoAreaError(
-            where, "no header of a cluster area", "the array was not made or adopted by a cluster"
+            where, "no cluster area header", "the array was not created or adopted by a cluster"
         )
     _check_seal(raw, where, "header of the cluster area")
     fields = dict(zip(_HEADER_NAMES, _HEADER.unpack_from(raw), strict=True))
@@ -203,7 +203,7 @@ def _header(fields: dict[str, Any], raw: bytes, where: Where) -> Header:
     known = (RECORD_BYTES, LANE_RECORDS, layout.LANES, area.size_bytes)
     nodes, chunk_sectors = fields["nodes"], fields["chunk_sectors"]
     if shape != known or not _plausible(area) or nodes > MAX_NODES:
-        raise UnsupportedError(where, f"cluster area of an unknown shape {shape}, {area}")
+        raise UnsupportedError(where, f"cluster area with an unknown layout {shape}, {area}")
     covered = fields["covered_sectors"]
     if not chunk_sectors or bitmap.chunk_count(covered, chunk_sectors) > 8 * area.slot_bytes:
         raise UnsupportedError(
@@ -244,10 +244,10 @@ def _check_seal(raw: bytes, where: Where, what: str) -> None:
         raise TornError(
             where,
             f"{what} is torn (begins as generation {head_generation}, ends as {tail_generation})",
-            "the other copy counts; the next writer repairs it",
+            "the other copy is used; the next writer repairs it",
         )
     raise BadChecksumError(
-        where, f"{what} has a wrong checksum", "the other copy counts; the next writer repairs it"
+        where, f"{what} has a wrong checksum", "the other copy is used; the next writer repairs it"
     )
 
 
@@ -295,6 +295,6 @@ def newest_header(
 def _lost(where: Where) -> DamagedError:
     return DamagedError(
         where,
-        "one of the two headers of the cluster area is gone",
-        "the other one counts, which may be the older; it comes back as the table of nodes changes",
+        "one of the two cluster area headers is missing",
+        "the other, possibly older, copy is used; the next change of the node table restores it",
     )

@@ -85,7 +85,7 @@ class _Device:
             self.size_bytes = _size_bytes(self._fd)
         except OSError as exc:
             self.close()
-            raise _refused(Where(path), "tell its size", exc) from exc
+            raise _refused(Where(path), "determine its size", exc) from exc
 
     def close(self) -> None:
         """Close it; more than once does no harm."""
@@ -120,7 +120,7 @@ class DeviceReader(_Device):
         try:
             return int.from_bytes(fcntl.ioctl(self._fd, BLKSSZGET, bytes(4)), sys.byteorder)
         except OSError as exc:
-            raise _refused(Where(self.path), "tell its block size", exc) from exc
+            raise _refused(Where(self.path), "determine its block size", exc) from exc
 
     def read(self, offset_bytes: int, length_bytes: int) -> bytes:
         """Exactly these bytes as they are on the device now.
@@ -169,8 +169,8 @@ class DeviceReader(_Device):
             time.sleep(READ_PAUSE_S * 2**attempt)
         unsteady = UnsteadyError(
             Where(self.path),
-            f"what was read differed in each of {READ_ATTEMPTS} runs",
-            "the array is being written all the time; what is shown may be of different commits",
+            f"the metadata changed during each of {READ_ATTEMPTS} reads",
+            "the array is being updated continuously; the output may mix different commits",
         )
         return given, unsteady
 

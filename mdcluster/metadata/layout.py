@@ -156,8 +156,8 @@ def plan_area(data_start_bytes: int, covered_sectors: int, where: Where) -> tupl
     raise TooSmallError(
         where,
         f"its data begins {data_start_bytes // 1024} KiB from the start of the device",
-        f"the cluster area needs {least.end_bytes // 1024} KiB before the data: "
-        "the array cannot be taken in without moving its data",
+        f"the cluster area needs {least.end_bytes // 1024} KiB before the data: the array cannot "
+        "be adopted without moving its data",
     )
 
 

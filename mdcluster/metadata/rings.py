@@ -45,7 +45,7 @@ _RECORD_DIGEST_AT: Final = 96
 _PAYLOAD_AT: Final = 128
 _RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # the index again
 PAYLOAD_BYTES_MAX: Final = _RECORD_TAIL_AT - _PAYLOAD_AT
-_ADVICE: Final = "the commits before it stand; the other voters' rings have it if it counts"
+_ADVICE: Final = "earlier commits are valid; if this one was committed, other voters have it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +146,9 @@ def decode_record(raw: bytes, where: Where) -> Record:
     """
     if len(raw) < RECORD_BYTES:
         raise TooSmallError(
-            where, f"{len(raw)} bytes are no commit record", f"{RECORD_BYTES} bytes are needed"
+            where,
+            f"{len(raw)} bytes are too few for a commit record",
+            f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
     if not any(raw):
@@ -231,14 +233,14 @@ def _check_record_place(
     if record.cluster_uuid != header.cluster_uuid:
         raise ForeignError(
             where,
-            f"commit of cluster {record.cluster_uuid}, this is {header.cluster_uuid}",
-            "it does not count; the voter's next commits replace it",
+            f"commit of cluster {record.cluster_uuid}, expected {header.cluster_uuid}",
+            "it is ignored; the voter's next commits replace it",
         )
     if record.array_uuid != header.array_uuid:
         raise ForeignError(
             where,
-            f"commit of array {record.array_uuid}, this is {header.array_uuid}",
-            "it does not count; the voter's next commits replace it",
+            f"commit of array {record.array_uuid}, expected {header.array_uuid}",
+            "it is ignored; the voter's next commits replace it",
         )
     right = LANE_NAMES.index(record.lane) * LANE_RECORDS + record.index % LANE_RECORDS
     if (record.voter_index, right) != (voter_index, place):
@@ -246,7 +248,7 @@ def _check_record_place(
             where,
             f"record {record.index} of voter {record.voter_index}, lane {record.lane}, "
             f"at place {place} of voter {voter_index}'s ring",
-            "something copied blocks about; do not trust this member",
+            "blocks are misplaced; do not trust this member",
         )
 
 
@@ -257,7 +259,8 @@ def _disorder(found: Sequence[tuple[Where, Record]]) -> list[MetadataError]:
             where,
             f"record {later.index} of {later.key} has (term, seq) {later.at}, "
             f"record {earlier.index} before it has {earlier.at}",
-            "the voter went back in time; its state directory was perhaps restored",
+            "the voter's commits went backwards; its state directory may have been restored from "
+            "a backup",
         )
         for (_, earlier), (where, later) in pairwise(found)
         if earlier.lane == later.lane and later.at < earlier.at

@@ -232,7 +232,9 @@ def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
     """
     if len(raw) < SUPER_BYTES:
         raise TooSmallError(
-            where, f"{len(raw)} bytes are no superblock", f"{SUPER_BYTES} bytes are needed"
+            where,
+            f"{len(raw)} bytes are too few for a superblock",
+            f"{SUPER_BYTES} bytes are needed",
         )
     magic, major = struct.unpack_from("<II", raw)
     if magic != MAGIC:
@@ -242,7 +244,7 @@ def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
             "check that this is the whole member and not a partition of it or the array itself",
         )
     if major != 1:
-        raise UnsupportedError(where, f"md superblock of version {major}", "only 1.2 is handled")
+        raise UnsupportedError(where, f"md superblock of version {major}", "only 1.2 is supported")
     max_dev = int.from_bytes(raw[_MAX_DEV_AT : _MAX_DEV_AT + 4], "little")
     if max_dev > MAX_DEVS:
         raise UnsupportedError(
@@ -275,8 +277,8 @@ def _validated(superblock: Superblock, where: Where) -> Superblock:
     if at_sectors != SUPER_OFFSET_SECTORS:
         raise MisplacedError(
             where,
-            f"superblock says it stands at sector {at_sectors}, not {SUPER_OFFSET_SECTORS}",
-            "it was copied from elsewhere, or is of version 1.0 or 1.1; only 1.2 is handled",
+            f"superblock gives its location as sector {at_sectors}, not {SUPER_OFFSET_SECTORS}",
+            "it was copied from elsewhere, or is version 1.0 or 1.1; only 1.2 is supported",
         )
     if superblock.raid_disks > MAX_DEVS:
         raise UnsupportedError(

@@ -135,6 +135,8 @@ def _check_str(value: Any) -> Any:
 
 def _cut(value: Any) -> Any:
     """Words are made of paths and of other nodes' words: too long ones must not keep one silent."""
+    if isinstance(value, str):
+        value = str(value)  # a Reason travels as its text
     if type(value) is not str or (value.isascii() and len(value) <= STR_MAX_BYTES):
         return _check_str(value)
     data = value.encode(errors="replace")  # lone surrogates: bytes of a path that are no text

@@ -34,7 +34,7 @@ def test_live_members_are_sound(tmp_path: Path, capsys: pytest.CaptureFixture[st
             cluster.change(Verb.FAIL, "r", paths[1])
             load.progress(NAMES)
         assert mdcinspect.main(["compare", *paths]) == 1
-        assert "says it failed" in capsys.readouterr().out
+        assert "lists it as failed" in capsys.readouterr().out
         assert mdcinspect.main(["verify", paths[0]]) == 0, capsys.readouterr().err
         cluster.stop_array("r")
         assert mdcinspect.main(["verify", paths[0]]) == 0, capsys.readouterr().err

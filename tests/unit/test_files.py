@@ -42,10 +42,10 @@ def test_a_pipe_without_a_writer_keeps_nobody_waiting(
     with StateLock.acquire(tmp_path) as lock:
         for name in ("node", "journal"):
             os.mkfifo(tmp_path / name)
-        with pytest.raises(ConfigError, match="nothing comes out of it"):
+        with pytest.raises(ConfigError, match="read timed out after "):
             load_or_create(lock)
     for read in (load_cluster_file, load_settings, mdadmconf.load):
-        with pytest.raises(MdclusterError, match="cannot be read: nothing comes out of it"):
+        with pytest.raises(MdclusterError, match="cannot be read: read timed out"):
             read(str(tmp_path / "node"))
-    with pytest.raises(MdclusterError, match="cannot be read: nothing comes out of it"):
+    with pytest.raises(MdclusterError, match="cannot be read: read timed out"):
         Store.open(tmp_path, fresh=False)

@@ -43,7 +43,7 @@ async def test_a_late_access_keeps_its_device_until_it_returns() -> None:
     with pytest.raises(AccessLateError, match="no answer within 20 ms"):
         await workers.run("a", 20, lambda: go.wait(10))
     assert workers.is_late("a")
-    with pytest.raises(AccessLateError, match="has missed its deadline"):
+    with pytest.raises(AccessLateError, match="I/O request timed out"):
         await workers.run("a", 10_000, lambda: None)
     assert await workers.run("b", 1000, lambda: 1) == 1
     go.set()
@@ -67,7 +67,7 @@ async def test_lost_threads_are_bounded() -> None:
     for key in "ab":
         with pytest.raises(AccessLateError):
             await workers.run(key, 10, lambda: go.wait(10))
-    with pytest.raises(AccessLateError, match="2 accesses to devices do not return"):
+    with pytest.raises(AccessLateError, match="2 device I/O requests are hung"):
         await workers.run("c", 1000, lambda: None)
     go.set()
     await workers.idle()

@@ -96,7 +96,9 @@ def unreadable(commits: Sequence[Commit]) -> Iterator[MetadataError]:
         record, entry = commit.record, commit.entry
         if entry is None:
             text = f"the state of commit {record.at} cannot be read by this version"
-            yield UnsupportedError(commit.where, text, "use the mdcinspect of the daemons")
+            yield UnsupportedError(
+                commit.where, text, "use the mdcinspect version that matches the daemons"
+            )
         elif (entry.key, entry.stamp) != (record.key, Stamp(*record.at)):
             text = (
                 f"commit {record.at} of {record.key} holds the state of {entry.key} at "
@@ -104,7 +106,7 @@ def unreadable(commits: Sequence[Commit]) -> Iterator[MetadataError]:
             )
             yield DamagedError(commit.where, text, "do not trust this voter's ring")
         elif commit.problem:
-            text = f"commit {record.at} holds a state that cannot be: {commit.problem}"
+            text = f"commit {record.at} holds an invalid state: {commit.problem}"
             yield DamagedError(commit.where, text, "do not trust this voter's ring")
 
 
@@ -116,10 +118,10 @@ def forks(commits: Sequence[Commit]) -> Iterator[MetadataError]:
         if _state(commit) != _state(other):
             yield ForkedError(
                 commit.where,
-                f"commit {commit.record.at} of {commit.record.key} is not the same as "
-                f"at {other.where}",
-                "two writers of one term, or a disk that was written from elsewhere: keep all "
-                "members as they are",
+                f"commit {commit.record.at} of {commit.record.key} differs from the copy at "
+                f"{other.where}",
+                "two writers in one term, or another program wrote to the disk; do not modify "
+                "any member",
             )
 
 
@@ -138,7 +140,7 @@ def without_commit(member: scan.Member) -> Iterator[MetadataError]:
         yield StaleError(
             Where(member.path, SUPER_OFFSET_BYTES),
             f"superblock of commit {(one.term, one.seq)}, the newest in the rings is {newest}",
-            "a ring was damaged or put back; the next commit is written there again",
+            "a ring was damaged or restored from an old copy; the next commit updates it",
         )
 
 
@@ -150,7 +152,7 @@ def behind_rings(member: scan.Member) -> Iterator[MetadataError]:
     yield UnfinishedError(
         Where(member.path, SUPER_OFFSET_BYTES),
         f"superblock of commit {(one.term, one.seq)}, a ring has {member.newest_at}",
-        "a write was cut short or came late; the next writer writes it again",
+        "a write was interrupted or delayed; the next writer rewrites it",
     )
 
 
@@ -174,18 +176,18 @@ def _unlike(path: str, one: Superblock, state: ArrayState) -> Iterator[MetadataE
     where, at = Where(path, SUPER_OFFSET_BYTES), Stamp(one.term, one.seq)
     member = state.member(DeviceId(str(one.device_uuid)))
     if member is None or member.state is MemberState.FAULTY:
-        what = "does not know it" if member is None else "says it is faulty"
+        what = "does not list this device" if member is None else "lists this device as faulty"
         text = f"superblock of commit {(one.term, one.seq)}, which {what}"
         yield DamagedError(where, text, "it was copied from elsewhere")
         return
     try:
         made = project(state, at, member, one.utime)
     except MdclusterError as error:
-        text = f"commit {(one.term, one.seq)} gives no superblock: {error}"
-        yield DamagedError(where, text, "do not trust the ring it stands in")
+        text = f"cannot derive a superblock from commit {(one.term, one.seq)}: {error}"
+        yield DamagedError(where, text, "do not trust the ring that contains it")
         return
     if differing := differing_fields(one, made):
-        text = f"superblock is not that of its commit {(one.term, one.seq)}: {', '.join(differing)}"
+        text = f"superblock does not match its commit {(one.term, one.seq)}: {', '.join(differing)}"
         yield DamagedError(where, text, "something else wrote it; the next commit replaces it")
 
 

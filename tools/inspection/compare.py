@@ -33,8 +33,10 @@ def compare(found: Scan) -> Report:
         first = found.arrays[0]
         where = Where(array.freshest.path, SUPER_OFFSET_BYTES)
         uuid, other = md_uuid(array.set_uuid), md_uuid(first.set_uuid)
-        text = f"member of array {uuid}, {first.freshest.path} is one of {other}"
-        report.problems.append(ForeignError(where, text, "members of one array can be compared"))
+        text = f"member of array {uuid}, but {first.freshest.path} is a member of {other}"
+        report.problems.append(
+            ForeignError(where, text, "only members of the same array can be compared")
+        )
     return report
 
 
@@ -92,7 +94,7 @@ def _difference_section(array: ArrayMembers, differing: dict[str, list[object]])
         (name, *("-" if value is None else str(value) for value in values))
         for name, values in differing.items()
     )
-    return Section("  what differs:", (), columns, rows)
+    return Section("  differences:", (), columns, rows)
 
 
 def _data(

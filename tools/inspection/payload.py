@@ -46,8 +46,8 @@ def decode_payload(payload: bytes, where: Where) -> Plain:
     except ValueError as exc:
         raise DamagedError(
             where,
-            f"the commit's state is no msgpack this program shows: {exc}",
-            "the record itself is whole; it was perhaps written by another version",
+            f"cannot decode the commit's state as msgpack: {exc}",
+            "the record is intact; another version may have written it",
         ) from exc
 
 

@@ -49,7 +49,7 @@ def quorum(found: Scan) -> Report:
 def _array_section(array: ArrayMembers, header: Header) -> Section:
     lines = [
         f"  {cluster_label(header)}, header of generation {header.generation}",
-        "  votes, promises and leases stand in the voters' state directories, not here",
+        "  terms, votes and leases are kept by the voters, not on the members",
     ]
     for lane in LANE_NAMES:
         if (record := newest_record(array, lane)) is not None:
@@ -191,7 +191,7 @@ def read_nonce(member: Member, problems: list[MetadataError]) -> Nonce | None:
         return None
     if nonce_is_damaged(raw):
         where = Where(member.path, NONCE_OFFSET_BYTES)
-        advice = "it proves nothing; what was begun with it is tried again or given up"
+        advice = "it is ignored; the operation that wrote it is retried or cancelled"
         problems.append(BadChecksumError(where, "nonce block has a wrong checksum", advice))
     return decode_nonce(raw)
 
@@ -201,7 +201,7 @@ def _nonce_section(nonces: dict[str, Nonce]) -> Section:
         (path, md_uuid(one.array), md_uuid(one.device), one.value.hex())
         for path, one in nonces.items()
     )
-    text = "  each proves its device until that has the superblock of a member"
+    text = "  a nonce identifies a new device until it has a member superblock"
     return Section("Nonces:", (text,), ("DEVICE", "ARRAY", "DEVICE UUID", "NONCE"), rows)
 
 

@@ -43,11 +43,11 @@ def array_title(array: ArrayMembers) -> str:
 def what_it_is(member: Member) -> str:
     """A device that is among the members of no array here."""
     if member.array_uuid is None:
-        return "no member of an array"
+        return "not a member of an array"
     uuid = md_uuid(member.array_uuid)
     if member.cut_short is not None:
         return f"a member of array {uuid}, {CUT_SHORT}"
-    return f"by its cluster area a member of array {uuid}, its superblock cannot be read"
+    return f"a member of array {uuid} according to its cluster area; its superblock cannot be read"
 
 
 def number_or(value: int | None, none: str = "-") -> str:
@@ -62,7 +62,7 @@ def absent_lines(members: Iterable[Absent]) -> Iterator[str]:
             yield f"  not given, or not readable: {role}; it may be newer"
         else:
             yield (
-                f"  not given: {role}, device {one.device} ({one.state}); it may know a newer "
+                f"  not given: {role}, device {one.device} ({one.state}); it may hold a newer "
                 "commit"
             )
 

@@ -29,7 +29,7 @@ from mdcluster.metadata.superblock import (
 )
 from mdcluster.tools.inspection import commits
 
-CUT_SHORT: Final = "cut short: part of its data is missing"
+CUT_SHORT: Final = "truncated: part of its data is missing"
 _IN_SYNC: Final = frozenset({"wins", "resyncing", "damaged"})
 _MIRRORS: Final = frozenset({1, 10})
 
@@ -74,8 +74,8 @@ def standing(array: ArrayMembers) -> Standing:
         return _by_events(array)
     at = newest.record.at
     rule = (
-        f"the newest commit {at}, on {newest.where}, says who is in sync; "
-        "the cluster goes by what a quorum of voters has stored, which is that or newer"
+        f"judged by the newest commit {at}, on {newest.where}; a quorum of voters may have stored "
+        "a newer one, which the cluster would use"
     )
     firsts = _first_copies(newest)
     verdicts = {
@@ -130,20 +130,23 @@ def _by_commit(
 ) -> Verdict:
     known, at = commits.state_of(member, newest), newest.record.at
     if known is None:
-        return Verdict(False, "removed", f"commit {at} does not know this device: it was removed")
+        return Verdict(False, "removed", f"commit {at} does not list this device: it was removed")
     if known.state is MemberState.FAULTY:
-        return Verdict(False, "faulty", f"commit {at} says it failed; its data are not used")
+        return Verdict(False, "faulty", f"commit {at} lists it as failed; its data is not used")
     if member.newest_at < least_at:
         return Verdict(
             False,
             "behind",
-            f"its newest commit is {member.newest_at}: written again if {at} was not yet written "
-            "to every member, else an old copy, refused without --force",
+            f"its newest commit is {member.newest_at}: it will be updated if {at} had not reached "
+            "every member; otherwise it is an old copy, refused without --force",
         )
     if known.state is MemberState.SPARE:
         return Verdict(False, "spare", f"commit {at} gives it no role; it has no data")
     if known.state is MemberState.RECOVERING:
-        text = f"commit {at} has it recovered up to sector {known.recovery_sectors}; not read"
+        text = (
+            f"commit {at} lists it as recovered up to sector {known.recovery_sectors}; not used "
+            "for reads"
+        )
         return Verdict(False, "recovering", text)
     return _in_sync(member, known, newest, firsts)
 
@@ -155,16 +158,16 @@ def _in_sync(
     assert state is not None
     text = f"in sync by commit {at}"
     if one is None:
-        unread = "so it has the data; its superblock cannot be read: keep it as it is"
+        unread = "so it has the data; its superblock cannot be read; do not modify it"
         why = f"{text}, {unread if member.cut_short is None else f'but {CUT_SHORT}'}"
         return Verdict(False, "damaged", why)
     if firsts is not None and known.role not in firsts:
         done = state.resync_sectors
-        upto = "but for what the bitmaps say" if done is None else f"up to sector {done}"
-        why = f"{text}, but a resync is not done: equal {upto}, the rest is copied to it"
+        upto = "except for dirty bitmap chunks" if done is None else f"up to sector {done}"
+        why = f"{text}, but a resync is unfinished: equal {upto}; the rest will be copied to it"
         return Verdict(False, "resyncing", why)
     if (one.term, one.seq) < member.newest_at:
-        text += "; its superblock is older than its rings, and is written again"
+        text += "; its superblock is older than its rings and will be rewritten"
     return Verdict(True, "wins", text)
 
 
@@ -172,7 +175,7 @@ def _outdated(members: Iterable[Member], verdicts: dict[str, Verdict]) -> Iterat
     """Nobody is told to have a member copied over while the one with the data is damaged."""
     damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
     advice = (
-        "keep it until the damaged one is seen to" if damaged else "re-add it to have it copied"
+        "keep it until the damaged member is repaired" if damaged else "re-add it to recover it"
     )
     for member in members:
         verdict = verdicts[member.path]
@@ -192,8 +195,8 @@ def _by_events(array: ArrayMembers) -> Standing:
     top = array.freshest.superblock
     assert top is not None
     rule = (
-        f"the highest events win, {top.events} on {array.freshest.path}; one behind is as good, "
-        "and the roles are what that member says"
+        f"judged by the highest event count, {top.events} on {array.freshest.path}, whose "
+        "superblock defines the roles; a member one behind is also current"
     )
     verdicts = {one.path: _by_superblock(array, one, top) for one in array.members}
     for one in array.damaged:
@@ -213,7 +216,9 @@ def _without_superblock(member: Member, top: Superblock) -> Verdict:
     if member.cut_short is None:
         return Verdict(False, "unknown", "its superblock cannot be read")
     newer = member.cut_short.events > top.events + EVENT_MARGIN
-    return Verdict(False, "damaged", CUT_SHORT + ("; what is left is the newest" if newer else ""))
+    return Verdict(
+        False, "damaged", CUT_SHORT + ("; the remaining data is the newest" if newer else "")
+    )
 
 
 def _by_superblock(array: ArrayMembers, member: Member, top: Superblock) -> Verdict:
@@ -223,7 +228,7 @@ def _by_superblock(array: ArrayMembers, member: Member, top: Superblock) -> Verd
     mine = [problem for problem in array.outdated if problem.where.path == member.path]
     if forks and (member is array.freshest or (mine and mine[0] in forks)):
         other = forks[0].where.path if member is array.freshest else array.freshest.path
-        text = f"it and {other} say of each other that they have failed"
+        text = f"this member and {other} mark each other as failed"
         return Verdict(False, "forked", f"{text}; {forks[0].advice}")
     if mine:
         word = "behind" if one.events + EVENT_MARGIN < top.events else "out"
@@ -234,11 +239,13 @@ def _by_superblock(array: ArrayMembers, member: Member, top: Superblock) -> Verd
         return Verdict(False, "spare", "it has no role, so no data")
     if one.feature_map & FEATURE_RECOVERY:
         text = f"it is recovered up to sector {one.recovery_offset_sectors} of {one.size_sectors}"
-        return Verdict(False, "recovering", f"{text}; not read")
+        return Verdict(False, "recovering", f"{text}; not used for reads")
     if not top.in_sync and one.role not in _read_first(array, top):
-        text = f"a resync is not done: equal up to sector {top.resync_offset_sectors}, the rest is"
+        text = (
+            f"a resync is unfinished: equal up to sector {top.resync_offset_sectors}, the rest is"
+        )
         if top.unclean:
-            text = "equal if the array is in use; if its host went down, what may differ is"
+            text = "equal if the array is in use; if its host crashed, blocks that may differ are"
         return Verdict(False, "resyncing", f"{text} copied to it")
     return Verdict(True, "wins", f"events {one.events} are the highest, or one behind")
 

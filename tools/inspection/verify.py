@@ -94,7 +94,7 @@ def _verify_array(array: ArrayMembers, report: Report) -> None:
 
 
 def _cell(count: int | None) -> str:
-    return {None: "-", 0: "ok"}.get(count, f"{count} wrong")
+    return {None: "-", 0: "ok"}.get(count, f"{count} problem(s)")
 
 
 def _summary(newest: commits.Commit | None) -> Iterator[str]:
@@ -202,7 +202,7 @@ def _bad_blocks(member: Member, one: Superblock) -> Iterator[MetadataError]:
         return
     if sectors := sum(length for _, length in extents or ()):
         where = Where(member.path, SUPER_OFFSET_BYTES + one.bblog_offset_sectors * SECTOR)
-        text = f"its bad block log has {sectors} sectors: its data there are not read"
+        text = f"its bad block log lists {sectors} sectors, which are not read"
         yield DamagedError(where, text, "mdadm --examine-badblocks lists them; replace the device")
 
 
@@ -217,7 +217,9 @@ def _slot_problems(member: Member) -> list[MetadataError]:
         if beyond:
             where = Where(member.path, header.area.slot_offset_bytes(slot.index))
             text = f"bitmap slot {slot.index} has {beyond} bits set beyond its {chunks} chunks"
-            problems.append(DamagedError(where, text, "what it covers was damaged or has shrunk"))
+            problems.append(
+                DamagedError(where, text, "the bitmap is damaged, or the array has shrunk")
+            )
     return problems
 
 
@@ -242,13 +244,13 @@ def _twice(array: ArrayMembers) -> Iterator[MetadataError]:
         assert one is not None
         where = Where(member.path, SUPER_OFFSET_BYTES)
         if (other := numbers.setdefault(one.dev_number, member.path)) != member.path:
-            text = f"device number {one.dev_number} is also that of {other}"
+            text = f"device number {one.dev_number} is also used by {other}"
             yield ForeignError(where, text, "one of them was copied from the other")
         if one.role > ROLE_MAX or (first := roles.setdefault(one.role, member)) is member:
             continue
         assert first.superblock is not None
         if not (one.feature_map | first.superblock.feature_map) & FEATURE_REPLACEMENT:
-            text = f"role {one.role} is also that of {first.path}, and neither is a replacement"
+            text = f"role {one.role} is also used by {first.path}, and neither is a replacement"
             yield ForeignError(where, text, "only one of them has its data up to date")
 
 
@@ -266,7 +268,7 @@ def _same_events(array: ArrayMembers) -> Iterator[MetadataError]:
         if differing:
             yield DamagedError(
                 Where(member.path, SUPER_OFFSET_BYTES),
-                f"of the same commit {(one.term, one.seq)} as {other.path}, but another "
+                f"same commit {(one.term, one.seq)} as {other.path}, but a different "
                 f"{', '.join(differing)}",
                 "the next commit replaces both",
             )

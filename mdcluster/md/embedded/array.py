@@ -133,7 +133,7 @@ class EmbeddedArray:
         try:
             self._sectors(offset_bytes, len(data))  # the array may have shrunk meanwhile
             if not wanted():  # others may have written here since, on this node or another
-                raise OSError(errno.ECONNABORTED, "who asked for this write has gone")
+                raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
             await self._write(ticket, data, fua)
         except asyncio.CancelledError:
             self._torn = True
@@ -154,7 +154,7 @@ class EmbeddedArray:
 
     def _sectors(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
         if offset_bytes % self.align_bytes or length_bytes % self.align_bytes or length_bytes <= 0:
-            raise OSError(errno.EINVAL, f"the array is accessed in blocks of {self.align_bytes}")
+            raise OSError(errno.EINVAL, f"I/O must be aligned to {self.align_bytes} bytes")
         if offset_bytes < 0 or offset_bytes + length_bytes > self.size_bytes:
             raise OSError(errno.EINVAL, "beyond the end of the array")
         return offset_bytes // SECTOR_BYTES, (offset_bytes + length_bytes) // SECTOR_BYTES
@@ -192,12 +192,12 @@ class EmbeddedArray:
         took = [m for (m, _), ok in zip(members, done, strict=True) if ok]
         if not any(member.readable for member in took):
             for member in took:  # it recovers, and may be past here: nobody would copy this again
-                self.members.failed(member, "has a write that the last good member refused")
-            raise OSError(errno.EIO, f"array {self.name}: no good member took the write")
+                self.members.failed(member, "accepted a write that failed on the last good member")
+            raise OSError(errno.EIO, f"array {self.name}: the write failed on every good member")
         for (member, _), ok in zip(members, done, strict=True):
             if not ok and member.readable:
                 self._torn = True  # both stay in use: once it is stopped here this is copied
-                text = f"{member.io.path}, which cannot be failed, refused the write"
+                text = f"the write failed on {member.io.path}, which cannot be set faulty"
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
 
@@ -238,7 +238,7 @@ class EmbeddedArray:
         done = await asyncio.gather(*map(flush, members))
         good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
         if any(group.isdisjoint(good) for group in self.geometry.groups):
-            raise OSError(errno.EIO, f"array {self.name}: no good member took the flush")
+            raise OSError(errno.EIO, f"array {self.name}: the flush failed on every good member")
         return self.members.incomplete or not all(done)
 
     # --- reading ---------------------------------------------------------------------------
@@ -321,7 +321,7 @@ class EmbeddedArray:
     async def set_raid_disks(self, raid_disks: int) -> None:
         """A write finds the roles of one shape or of the other: those in flight come first."""
         if self.geometry.level != 1 or raid_disks < 1:
-            raise DriverError(f"array {self.name}: it cannot have {raid_disks} raid devices")
+            raise DriverError(f"array {self.name}: cannot change to {raid_disks} raid devices")
         shape = replace(self.geometry, raid_disks=raid_disks)
         async with self.writes.locked(0, self.geometry.array_sectors):
             self.members.close_ranks(shape)
@@ -334,7 +334,7 @@ class EmbeddedArray:
             self._check_size(member, shape)
         if not self.bitmap.reaches(shape.array_sectors):
             raise DriverError(
-                f"array {self.name}: its bitmap slot does not reach up to {size_sectors} sectors"
+                f"array {self.name}: its bitmap slot does not cover {size_sectors} sectors"
             )
         self.shown_sectors = min(self.shown_sectors, shown_sectors)
         end = self.geometry.array_sectors_of(self.shown_sectors)
@@ -357,8 +357,8 @@ class EmbeddedArray:
         self._check_size(member, self.geometry)
         if io.align_bytes > self.align_bytes:
             raise DriverError(
-                f"array {self.name}: {io.path} is written in blocks of {io.align_bytes} bytes,"
-                f" the running array in {self.align_bytes}; stop it and assemble it again"
+                f"array {self.name}: {io.path} has a block size of {io.align_bytes} bytes, the "
+                f"running array of {self.align_bytes}; stop the array and assemble it again"
             )
         offsets = [entry.data_offset_sectors, max(self.slot_offset_sectors, 0)]
         if any(offset * SECTOR_BYTES % self.align_bytes for offset in offsets):
@@ -371,8 +371,8 @@ class EmbeddedArray:
         slot_end = self.slot_offset_sectors + self.bitmap.size_bytes // SECTOR_BYTES
         if self.slot_offset_sectors >= 0 and slot_end > entry.data_offset_sectors:
             raise DriverError(
-                f"array {self.name}: the bitmap slot ends at sector {slot_end} of {io.path},"
-                f" behind the start of its data ({entry.data_offset_sectors})"
+                f"array {self.name}: the bitmap slot ends at sector {slot_end} of {io.path}, "
+                f"beyond the data offset ({entry.data_offset_sectors})"
             )
 
     def _hold_for_failure(self) -> None:
@@ -394,7 +394,9 @@ class EmbeddedArray:
         )
         good = {m.role for m, ok in zip(members, done, strict=True) if ok and m.readable}
         if any(group.isdisjoint(good) for group in self.geometry.groups):
-            raise OSError(errno.EIO, f"array {self.name}: no good member took the bitmap")
+            raise OSError(
+                errno.EIO, f"array {self.name}: the bitmap write failed on every good member"
+            )
 
     async def load_bits(self) -> None:
         """Take over what stands in the own slot; until it is copied, reads are pinned."""

@@ -135,7 +135,7 @@ class EmbeddedDriver:
     def _socket_of(self, state: ArrayState) -> Path:
         socket = self._nbd_dir / f"{state.name}.sock"
         if not _NAME.fullmatch(state.name) or len(str(socket).encode()) > 107:
-            raise DriverError(f"{socket} cannot be a socket's name: rename array {state.name!r}")
+            raise DriverError(f"{socket} is not a valid socket name; rename array {state.name!r}")
         if any(running.socket == socket for running in self._arrays.values()):
             raise DriverError(f"another array with the name {state.name} is assembled here")
         return socket
@@ -148,7 +148,7 @@ class EmbeddedDriver:
         for other in used:
             if other.io.identity == io.identity:
                 await io.close()
-                raise DriverError(f"{path} is in use already, as {other.io.path}")
+                raise DriverError(f"{path} is already in use as {other.io.path}")
         return Attached(entry, io, in_sync=entry.state is MemberState.IN_SYNC)
 
     def _array_of(
@@ -208,7 +208,7 @@ class EmbeddedDriver:
         tell = asyncio.get_running_loop().call_later(
             TELL_S,
             _LOG.warning,
-            "array %s: not stopped yet: what was sent to a member has not returned",
+            "array %s: not stopped yet: I/O to a member is still in flight",
             running.array.name,
         )
         try:
@@ -358,14 +358,16 @@ class EmbeddedDriver:
         goes_first = kind in (SyncKind.RECOVER, SyncKind.BITMAP)
         if target.members.recovering and not goes_first:
             first = target.members.recovering[0].entry.device
-            raise DriverError(f"array {target.name}: no {kind} while {first} has to recover")
+            raise DriverError(
+                f"array {target.name}: cannot start {kind} until {first} has recovered"
+            )
         if not 0 <= position_sectors <= target.geometry.size_sectors:
-            raise DriverError(f"array {target.name}: no sync position {position_sectors}")
+            raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
         below = target.geometry.array_range(position_sectors, target.geometry.size_sectors)[0]
         if kind in BY_BITMAP and any(target.bitmap.needed(0, below)):
             raise DriverError(
-                f"array {target.name}: the bitmap marks what lies below the position"
-                f" {position_sectors} of the {kind}"
+                f"array {target.name}: the bitmap has dirty chunks below position "
+                f"{position_sectors} of the {kind}"
             )
         running.sync = Sync(target, kind, position_sectors, self._gate_check)
 
@@ -454,5 +456,5 @@ def _refuse_in_use(running: _Running) -> None:
         )
     if target.members.failure_pending:
         raise ArrayBusyError(
-            f"array {target.name}: the failure of a member is not committed and released yet"
+            f"array {target.name}: a member failure has not been applied on every node yet"
         )

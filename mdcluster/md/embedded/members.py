@@ -121,8 +121,7 @@ class MemberSet:
         ranked = sorted((m for m in self if m.role >= 0), key=lambda m: m.role)
         if len(ranked) > shape.raid_disks:
             raise DriverError(
-                f"array {self.name}: {len(ranked)} members are in use, that is more than "
-                f"{shape.raid_disks}"
+                f"array {self.name}: {len(ranked)} members are in use, more than {shape.raid_disks}"
             )
         for role, member in enumerate(ranked):
             member.entry = replace(member.entry, role=role)
@@ -208,7 +207,7 @@ class MemberSet:
             return
         if member.blocked and not member.faulty:
             raise DriverError(
-                f"array {self.name}: {member.io.path} is not faulty, its held writes stay held"
+                f"array {self.name}: {member.io.path} is not faulty; its writes stay blocked"
             )
         member.blocked = False
         self._writes.changed()

@@ -45,7 +45,7 @@ class Sync:
     async def limit(self, hi_sectors: int) -> SyncStep:
         """Copy up to `hi`. DriverError if it fails or is stopped, GateShutError from the gate."""
         if self._running is not None and not self._running.done():
-            raise DriverError(f"array {self._array.name}: the sync is already under way")
+            raise DriverError(f"array {self._array.name}: the sync is already running")
         hi_sectors = min(hi_sectors, self._array.geometry.size_sectors)
         self._running = asyncio.create_task(self._copy_to(hi_sectors))
         return await asyncio.shield(self._running)
@@ -220,8 +220,8 @@ class Sync:
     def _refuse_if_pending(self) -> None:
         if self._array.members.failure_pending:
             raise DriverError(
-                f"array {self._array.name}: failure pending: nothing is copied until the failed"
-                " member was committed faulty and the array released"
+                f"array {self._array.name}: failure pending: copying resumes once every node has "
+                "set the failed member faulty"
             )
 
 

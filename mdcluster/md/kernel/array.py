@@ -99,11 +99,11 @@ class KernelArray(KernelMembers):
         for place in taken:
             if not free or place.read("metadata_version") == f"external:{KIND}":
                 raise DriverError(
-                    f"array {self.name}: the kernel has an array {place.name} already, in state"
-                    f" {place.state}; stop it (mdadm --stop {self._dev / place.name})"
+                    f"array {self.name}: the kernel already has an array {place.name}, in state "
+                    f"{place.state}; stop it (mdadm --stop {self._dev / place.name})"
                 )
             log.warning(
-                "array %s: this host has an array %s of its own; the cluster's is %s here",
+                "array %s: %s is a local array on this host; the cluster array is %s here",
                 *(self.name, place.name, self._dev / free[0].name),
             )
         self.dir = free[0]
@@ -203,7 +203,7 @@ class KernelArray(KernelMembers):
         try:
             self._opened = MdDevice(self.device_path)
         except DriverError as error:
-            log.warning("array %s: it is not kept from being stopped: %s", self.name, error)
+            log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
 
     def let_go(self) -> None:
         """Of the array, which runs on."""
@@ -230,7 +230,7 @@ class KernelArray(KernelMembers):
                 link.symlink_to(f"../{self.dir.name}")
         elif link.resolve() != device.resolve():
             log.warning(
-                "array %s: %s is %s on this host, which is not the cluster's: use %s",
+                "array %s: %s is the local array %s on this host; use %s",
                 *(self.name, link, link.resolve(), device),
             )
 
@@ -253,7 +253,7 @@ class KernelArray(KernelMembers):
             return
         if self.held_by_failure():
             raise ArrayBusyError(
-                f"array {self.name}: the failure of a member is not committed and released yet"
+                f"array {self.name}: a member failure has not been applied on every node yet"
             )
         self.let_go()
         try:
@@ -342,9 +342,9 @@ class KernelArray(KernelMembers):
                 if place.slot < 0:
                     continue  # `attach` was cut short, or stock mdadm has added it: nobody uses it
                 raise DriverError(
-                    f"array {self.name}: {place.name} is attached in the kernel, but which device"
-                    f" that is was not noted; stop the array by hand (mdadm --stop"
-                    f" {self.device_path})"
+                    f"array {self.name}: {place.name} is attached in the kernel, but the daemon "
+                    "has no record of it; stop the array by hand (mdadm --stop "
+                    f"{self.device_path})"
                 )
             number, device, path = notes.members[place.name]
             self.keep_member(self._known(device, path, number, place))

@@ -69,9 +69,9 @@ class OwnSlot:
         at_bytes = self.offset_sectors * _SECTOR
         if self._head and self._count > 8 * (self._bytes - len(self._head)):
             raise DriverError(
-                f"array {self._array.name}: md of this kernel wants {len(self._head)} bytes of its"
-                " own in each bitmap slot, and there is no room: give the array back (mdcadm"
-                " --release) and take it in again (--adopt), or boot a kernel before 6.18"
+                f"array {self._array.name}: this kernel needs a {len(self._head)}-byte header in "
+                "each bitmap slot, and there is no room; run mdcadm --release and then --adopt, "
+                "or boot a kernel before 6.18"
             )
         try:
             with DeviceReader(path) as reader:
@@ -105,7 +105,7 @@ class OwnSlot:
         bits = raw.union(self._possible_bits(offset) for offset in offsets_sectors)
         # What md has copied in a step that failed it has forgotten, and we count on it still.
         self._tell(raw.extents(raw.union((bits, self._needed)), self._count))
-        self._array.until(lambda: self._has(bits), "md did not write the bits that it was told")
+        self._array.until(lambda: self._has(bits), "md did not write the requested bitmap bits")
 
     def _has(self, bits: bytes) -> bool:
         """Whether they stand in the own slot."""

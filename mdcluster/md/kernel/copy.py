@@ -86,7 +86,7 @@ def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, 
                 continue
             source = next((m for m in sources if not m.dir.unacknowledged), None)
             if source is None:
-                raise RefusedError(f"{sources[0].path} refuses writes, too", sources[0])
+                raise RefusedError(f"writes to {sources[0].path} fail too", sources[0])
             data = _read(source, places[source.entry.role] + begin - at, end - begin)
             _write(member, begin, data, lambda: None)
 

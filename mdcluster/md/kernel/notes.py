@@ -63,9 +63,7 @@ def read_notes(path: Path) -> Notes | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
-        raise DriverError(
-            f"{path}: what was noted of a running array cannot be read: {error}"
-        ) from None
+        raise DriverError(f"{path}: cannot read the record of a running array: {error}") from None
 
 
 def _parsed(raw: Any) -> Notes:

@@ -78,7 +78,7 @@ def self_test() -> Iterator[Outcome]:
         return
     for name, check, breaks in CHECKS:
         if breaks and not have("dmsetup"):
-            yield Outcome(name, None, "dmsetup is not installed: no disk can be broken")
+            yield Outcome(name, None, "dmsetup is not installed, so disk errors cannot be injected")
             continue
         outcome = _in_time(name, check, breakable=have("dmsetup"))
         yield outcome
@@ -100,9 +100,9 @@ def passed(outcomes: Iterable[Outcome]) -> bool:
 
 def _cannot_try() -> str:
     if os.geteuid() != 0:
-        return "run as root: it sets up arrays on loop devices"
+        return "run as root: the test creates arrays on loop devices"
     if not have("losetup"):
-        return "losetup is not installed (util-linux): there are no disks to try it on"
+        return "losetup is not installed; install util-linux"
     try:
         if have("modprobe"):
             tool("modprobe", "-a", *MODULES)
@@ -116,7 +116,7 @@ Check = Callable[["Bench"], str]
 
 def _in_time(name: str, check: Check, *, breakable: bool) -> Outcome:
     """In a thread that may be lost: a kernel that misbehaves may never come back."""
-    late = f"md did not come back within {CHECK_LIMIT_S:g} s; restart this host"
+    late = f"md did not respond within {CHECK_LIMIT_S:g} s; restart this host"
     found: list[Outcome] = [Hung(name, False, late)]
 
     def work() -> None:
@@ -251,8 +251,8 @@ def frozen_stays_frozen(bench: Bench) -> str:
     bench.put(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
     time.sleep(LOOK_S)
     if bench.data(1, 2 * CHUNK_BYTES, BLOCK) != b"d" * BLOCK:
-        raise MisbehavesError("md has begun a resync of a frozen array by itself")
-    return f"nothing copied within {LOOK_S:g} s although all is marked"
+        raise MisbehavesError("md started a resync of a frozen array by itself")
+    return f"nothing copied within {LOOK_S:g} s although every chunk is dirty"
 
 
 def holds_hold(bench: Bench) -> str:
@@ -262,15 +262,20 @@ def holds_hold(bench: Bench) -> str:
     bench.hold(inside // SECTOR, (inside + BLOCK) // SECTOR)
     took_ms = (time.monotonic() - began_s) * 1000
     writes = bench.writes([inside, outside], b"h")
-    array.until(lambda: outside in writes.acknowledged, "a write outside of a held range waits")
+    array.until(
+        lambda: outside in writes.acknowledged, "a write outside the suspended range was blocked"
+    )
     read(array.device_path, inside, BLOCK)
     time.sleep(LOOK_S)
     if inside in writes.acknowledged or bench.data(0, inside, 1) == b"h":
-        raise MisbehavesError("a write went into a held range")
+        raise MisbehavesError("a write entered the suspended range")
     bench.hold(0, 0)
     if not writes.join(PATIENCE_S):
-        raise MisbehavesError("the end of a hold did not let its write go on")
-    return f"a hold took {took_ms:.0f} ms; the write inside waited, the one outside did not"
+        raise MisbehavesError("a write stayed blocked after its range was resumed")
+    return (
+        f"suspending a range took {took_ms:.0f} ms; the write inside waited, the one outside did "
+        "not"
+    )
 
 
 def marked_is_copied(bench: Bench) -> str:
@@ -295,7 +300,7 @@ def marked_is_copied(bench: Bench) -> str:
         if bench.data(1, number * CHUNK_BYTES, 1) == b"\0"
     )
     if set(copied) - {0} != set(chunks):  # chunk 0: that of the first write
-        raise MisbehavesError(f"marked were chunks {chunks}, copied were {copied}")
+        raise MisbehavesError(f"chunks {chunks} were marked, but {copied} were copied")
     return f"{len(chunks)} chunks marked, exactly these copied"
 
 
@@ -306,12 +311,12 @@ def failed_writes_wait(bench: Bench) -> str:
     bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, bench.disks.sectors, writes_fail=True))
     offsets = [number * CHUNK_BYTES for number in range(WRITES)]
     writes = bench.writes(offsets, b"f")
-    array.until(lambda: bool(array.held_by_failure()), "the failure of a member does not show")
+    array.until(lambda: bool(array.held_by_failure()), "md did not report the failure of a member")
     time.sleep(LOOK_S)
     if writes.acknowledged or writes.failed:
         raise MisbehavesError(
-            f"{len(writes.acknowledged)} of {WRITES} writes that failed on one member were"
-            " acknowledged before its failure was released"
+            f"{len(writes.acknowledged)} of {WRITES} writes that failed on one member were "
+            "acknowledged before the member was unblocked"
         )
     release(array)
     end_s = time.monotonic() + PATIENCE_S
@@ -319,10 +324,10 @@ def failed_writes_wait(bench: Bench) -> str:
         array.answer()
         time.sleep(0.005)
     if len(writes.acknowledged) != WRITES:
-        raise MisbehavesError(f"{writes.waiting} writes still wait after the release")
+        raise MisbehavesError(f"{writes.waiting} writes still wait after the member was unblocked")
     if any(bench.data(0, offset, BLOCK) != b"f" * BLOCK for offset in offsets):
-        raise MisbehavesError("an acknowledged write is not on the member that works")
-    return f"{WRITES} of {WRITES} failing writes waited for the release"
+        raise MisbehavesError("an acknowledged write is missing on the working member")
+    return f"{WRITES} of {WRITES} failing writes waited until the member was unblocked"
 
 
 CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (

@@ -138,7 +138,7 @@ class _Connection:
             self._drop(logging.WARNING, "it did not finish negotiating in time")
         except asyncio.IncompleteReadError as error:
             if error.partial:
-                self._drop(logging.INFO, "it left in the middle of a message")
+                self._drop(logging.INFO, "it disconnected in the middle of a message")
         except OSError as error:
             self._drop(logging.INFO, str(error))
 
@@ -182,14 +182,14 @@ class _Connection:
         try:
             await self._stream.send(Reply(request.cookie, error).pack(), data)
         except OSError as failure:
-            _LOG.debug("NBD %s: %s left: %s", self._export.name, self._peer, failure)
+            _LOG.debug("NBD %s: %s disconnected: %s", self._export.name, self._peer, failure)
             self._stream.shutdown()
 
     def _answered(self, in_flight_bytes: int, task: asyncio.Task[None]) -> None:
         self._requests.discard(task)
         self._budget.give_back(in_flight_bytes)
         if not task.cancelled() and (failure := task.exception()) is not None:
-            _LOG.error("NBD %s: a request of %s met a bug, its connection is dropped",
+            _LOG.error("NBD %s: internal error in a request of %s; dropping its connection",
                        self._export.name, self._peer, exc_info=failure)  # fmt: skip
             self._stream.shutdown()
 
@@ -268,7 +268,7 @@ class NbdServer:
             connection.cancel()
         await self._wait_connections(_CANCEL_S)
         if self._connections:
-            _LOG.error("NBD %s: the array did not give up the requests of %d connections",
+            _LOG.error("NBD %s: the array did not cancel the requests of %d connections",
                        self._export.name, len(self._connections))  # fmt: skip
 
     async def _wait_connections(self, timeout_s: float) -> None:
@@ -292,7 +292,7 @@ class NbdServer:
                 await asyncio.sleep(_ACCEPT_PAUSE_S)
                 continue
             if len(self._connections) >= self._limits.connections_max:
-                _LOG.warning("NBD %s: %s refused: %d connections are the limit",
+                _LOG.warning("NBD %s: %s refused: the limit is %d connections",
                              self._export.name, _peer_of(sock), self.connections)  # fmt: skip
                 sock.close()
                 continue
@@ -307,7 +307,9 @@ class NbdServer:
     def _ended(self, task: asyncio.Task[None]) -> None:
         del self._connections[task]
         if not task.cancelled() and (failure := task.exception()) is not None:
-            _LOG.error("NBD %s: a connection met a bug", self._export.name, exc_info=failure)
+            _LOG.error(
+                "NBD %s: internal error in a connection", self._export.name, exc_info=failure
+            )
 
 
 def _in_flight_bytes(request: Request) -> int:
@@ -333,7 +335,7 @@ def _clear_stale(path: Path) -> None:
     except BlockingIOError:
         pass  # its queue is full: it lives
     except OSError as error:
-        raise NbdServerError(f"cannot look at the NBD socket {path}: {error}") from error
+        raise NbdServerError(f"cannot check the NBD socket {path}: {error}") from error
     raise NbdServerError(f"another server answers on {path}; stop it first")
 
 

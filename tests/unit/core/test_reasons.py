@@ -9,9 +9,11 @@ from mdcluster.control import verbs
 from mdcluster.control.protocol import Reply, State, decode_answer, encode
 from mdcluster.control.verbs import AssembleArgs, Verb, parse_args, request_of
 from mdcluster.core import legacy
+from mdcluster.core.messages import MESSAGES, PrepareReply
 from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import with_paths
+from mdcluster.wire.codec import Codec
 
 
 @pytest.mark.parametrize(
@@ -46,6 +48,11 @@ def test_a_reply_carries_its_code_whatever_the_text(code):
     assert json.loads(line)["code"] == code
     reply = decode_answer(line)
     assert (reply.code, reply.text, reply.text.hint) == (code, text, legacy.NOTHING_CHANGED)
+
+
+def test_a_reason_can_be_sent_wherever_text_can():
+    codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Reason(Code.BUSY, "in use"), (), ())
+    assert codec.decode(codec.encode(reply)) == reply
 
 
 def test_only_refusals_have_a_code():

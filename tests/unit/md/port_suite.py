@@ -267,7 +267,7 @@ class PortSuite:
         await lab.failure_of(device(1))
         await lab.driver.unblock(ARRAY, device(1))  # as the core gives it up
         await lab.driver.activate(ARRAY)
-        with pytest.raises(OSError, match=r"no good member|Input/output"):
+        with pytest.raises(OSError, match=r"(no|every) good member|Input/output"):
             await asyncio.wait_for(write, PATIENCE_S)
         assert await lab.read(0, BLOCK) == b"a" * BLOCK
         assert not lab.driver.status(ARRAY).write_pending
@@ -395,7 +395,7 @@ class PortSuite:
         await lab.start(array())
         await lab.driver.set_bits(ARRAY, 1024, SIZE_SECTORS)
         for kind in (SyncKind.RESYNC, SyncKind.BITMAP):
-            with pytest.raises(DriverError, match="marks what lies below"):
+            with pytest.raises(DriverError, match="has dirty chunks below"):
                 await lab.driver.start_sync(ARRAY, kind, 2048)
             await lab.driver.start_sync(ARRAY, kind, 1024)
             await lab.driver.stop_sync(ARRAY)

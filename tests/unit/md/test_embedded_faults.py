@@ -130,7 +130,7 @@ async def test_an_image_that_was_cut_or_removed_is_a_disk_that_vanished(
         path.unlink()
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     why = await lab.failure_of(device(1))
-    assert ("it was longer" if how == "cut" else "was removed") in why
+    assert ("was truncated" if how == "cut" else "was removed") in why
     await lab.release(device(1))
     await asyncio.wait_for(write, PATIENCE_S)
     assert await lab.read(0, BLOCK) == b"x" * BLOCK
@@ -233,7 +233,7 @@ async def test_a_hung_member_is_failed_and_not_taken_back_before_its_write_retur
     await asyncio.wait_for(write, PATIENCE_S)
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
-    with pytest.raises(DriverError, match="have not returned"):
+    with pytest.raises(DriverError, match="are still in flight and may"):
         await lab.driver.add(ARRAY, back, lab.path(device(1)))
     await lab.write(BLOCK, b"y" * BLOCK)
     lab.faults.lift(rule)
@@ -256,7 +256,7 @@ async def test_nor_if_that_write_is_late_only_while_it_is_taken_back(lab: Embedd
     add = asyncio.create_task(lab.driver.add(ARRAY, back, lab.path(device(1))))
     await until(lambda: bits.hits > 0 and not lab.driver.status(ARRAY).writes_in_flight)
     lab.leap(DEADLINE_S)
-    with pytest.raises(DriverError, match="have not returned"):
+    with pytest.raises(DriverError, match="are still in flight and may"):
         await asyncio.wait_for(add, PATIENCE_S)
     await asyncio.wait_for(old, PATIENCE_S)
     await lab.write(0, b"y" * BLOCK)
@@ -336,7 +336,7 @@ async def test_what_waits_for_a_hung_member_ends_with_it(lab: EmbeddedLab) -> No
     await asyncio.wait_for(asyncio.gather(*writes), PATIENCE_S)
     await lab.driver.remove(ARRAY, device(1))
     back = member(1, MemberState.RECOVERING)
-    with pytest.raises(DriverError, match=r"4 write\(s\) .* have not returned"):
+    with pytest.raises(DriverError, match=r"4 timed-out write\(s\) are still in flight"):
         await lab.driver.add(ARRAY, back, lab.path(device(1)))
     freeze.thaw()
     await _add_when_possible(lab, back)
@@ -567,9 +567,9 @@ async def test_close_answers_no_held_write(lab: EmbeddedLab) -> None:
 @pytest.mark.parametrize(("offset", "length"), [(1, 512), (0, 511), (0, 0), (-512, 512)])
 async def test_unaligned_access_is_refused(lab: EmbeddedLab, offset: int, length: int) -> None:
     await lab.start(array())
-    with pytest.raises(OSError, match=r"blocks of 512|end of the array"):
+    with pytest.raises(OSError, match=r"aligned to 512|end of the array"):
         await lab.write(offset, bytes(length))
-    with pytest.raises(OSError, match=r"blocks of 512|end of the array"):
+    with pytest.raises(OSError, match=r"aligned to 512|end of the array"):
         await lab.read(SIZE_SECTORS * SECTOR, 512)
 
 
@@ -587,10 +587,10 @@ async def test_what_cannot_be_assembled_leaves_nothing_behind(lab: EmbeddedLab) 
     state = array()
     bad = {
         "bytes, the array needs": replace(state, size_sectors=SIZE_SECTORS + 8),
-        "behind the start of its data": replace(
+        "beyond the data": replace(
             state, members=tuple(replace(m, data_offset_sectors=1030) for m in state.members)
         ),
-        "cannot be a socket's name": replace(state, name="../data"),
+        "is not a valid socket name": replace(state, name="../data"),
         "no member in sync": replace(state, members=()),
         "not supported": replace(state, level=6),
     }
@@ -599,7 +599,7 @@ async def test_what_cannot_be_assembled_leaves_nothing_behind(lab: EmbeddedLab) 
             await lab.assemble(broken)
         assert lab.driver.arrays() == ()
     one = lab.path(device(0))
-    with pytest.raises(DriverError, match="in use already"):
+    with pytest.raises(DriverError, match="already in use"):
         await lab.driver.assemble(state, {device(0): one, device(1): one}, 1024, read_only=False)
     with pytest.raises(DriverError, match="cannot be opened"):
         await lab.driver.assemble(
@@ -624,7 +624,7 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2)
     lab.faults.fail(lab.path(device(0)), Direction.WRITE, purpose=Purpose.DATA, times=1)
-    with pytest.raises(OSError, match="no good member"):
+    with pytest.raises(OSError, match=r"(no|every) good member"):
         await lab.write(0, b"x" * BLOCK)
     assert lab.failures() == [device(0), device(4)]
     with pytest.raises(DriverError, match="pending"):
@@ -640,7 +640,7 @@ async def test_a_stop_is_not_clean_if_members_in_use_differ(lab: EmbeddedLab) ->
     await lab.release(device(0))
     lab.break_writes(device(1))
     at = 2 * array(10).chunk_sectors * SECTOR
-    with pytest.raises(OSError, match="cannot be failed"):
+    with pytest.raises(OSError, match=r"cannot be (failed|set faulty)"):
         await lab.write(at, b"x" * BLOCK)
     assert lab.data_of(device(1)) != lab.data_of(device(2))
     assert len({await lab.read(at, BLOCK) for _ in range(8)}) == 1
@@ -652,7 +652,7 @@ async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: E
     await lab.start(array(10, 3))
     await lab.release(device(0))
     lab.break_writes(device(1))
-    with pytest.raises(OSError, match="cannot be failed"):
+    with pytest.raises(OSError, match=r"cannot be (failed|set faulty)"):
         await lab.write(2 * array(10).chunk_sectors * SECTOR, b"x" * BLOCK)
     lab.heal(device(1))
     await lab.driver.remove(ARRAY, device(0))

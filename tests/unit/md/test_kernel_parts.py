@@ -85,7 +85,7 @@ def test_notes_survive_a_process(tmp_path: Path) -> None:
 def test_damaged_notes_say_so(tmp_path: Path, text: str) -> None:
     path = tmp_path / "md_data.json"
     path.write_text(text)
-    with pytest.raises(DriverError, match="what was noted of a running array cannot be read"):
+    with pytest.raises(DriverError, match="cannot read the record of a running array"):
         read_notes(path)
 
 
@@ -204,7 +204,7 @@ def test_an_array_called_0_is_md0_unless_the_host_has_its_own(
 @pytest.mark.parametrize("name", ["md0", "md_0"])
 def test_no_array_is_made_beside_one_that_may_be_itself(named: Named, name: str) -> None:
     named.has(name, "external:mdcluster", "active")
-    with pytest.raises(DriverError, match=f"has an array {name} already"):
+    with pytest.raises(DriverError, match=f"already has an array {name}"):
         named.array().assemble({}, 0)
     assert not named.made
 
@@ -224,7 +224,7 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
     (named.root / "dev/md127").touch()
     found._link()
     found._unlink()
-    assert os.readlink(link) == "../md127" and "not the cluster's: use" in caplog.text
+    assert os.readlink(link) == "../md127" and "on this host; use" in caplog.text
 
 
 def test_nothing_is_held_before_an_array_runs(tmp_path: Path) -> None:

@@ -788,7 +788,7 @@ async def test_connections_are_bounded(
         assert server.connections == 2
         with pytest.raises(NbdConnectError):
             await NbdClient.connect(path)
-        assert "2 connections are the limit" in caplog.text
+        assert "the limit is 2 connections" in caplog.text
         await second.close()
         await settled(lambda: server.connections == 1)
         async with await NbdClient.connect(path) as third:

@@ -82,7 +82,7 @@ def test_unknown_versions_and_shapes_are_refused() -> None:
     for offset, value in ((10, 33), (136, 0), (136, 999), (138, 65), (140, 512), (148, 100)):
         strange = raw.copy()
         struct.pack_into("<H", strange, offset, value)
-        with pytest.raises(UnsupportedError, match="unknown shape"):
+        with pytest.raises(UnsupportedError, match="unknown layout"):
             cluster_area.decode_header(_sealed(strange), WHERE)
     for chunk, covered in ((0, 8), (1, 1 << 20), (128, (1 << 64) - 1)):
         strange = raw.copy()
@@ -100,7 +100,7 @@ def test_a_sealed_header_of_anything_raises_nothing_else(noise: bytes, offset: i
 
 
 def test_errors_say_what_and_where() -> None:
-    with pytest.raises(NoAreaError, match="/dev/x at byte 262144: no header"):
+    with pytest.raises(NoAreaError, match="/dev/x at byte 262144: no cluster area header"):
         cluster_area.decode_header(bytes(4096), WHERE)
     with pytest.raises(TooSmallError):
         cluster_area.decode_header(b"MDCLAREA", WHERE)
@@ -128,7 +128,7 @@ def test_newest_good_copy_counts() -> None:
     assert cluster_area.newest_header([b"", new], "p") == (images.header(generation=3), ())
     found, problems = cluster_area.newest_header([bytes(4096), new], "p")
     assert found == images.header(generation=3)
-    assert ["one of the two headers of the cluster area is gone" in str(p) for p in problems] == [1]
+    assert ["one of the two cluster area headers is missing" in str(p) for p in problems] == [1]
     found, problems = cluster_area.newest_header([old, new[:512] + bytes(3584)], "p")
     assert found == images.header(generation=2)
     assert [type(problem) for problem in problems] == [TornError]

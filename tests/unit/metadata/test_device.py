@@ -79,7 +79,7 @@ def test_unsteady_bytes_are_read_again_but_not_for_ever(
         assert reader.read_steady(lambda: reader.read(0, 2)) == b"ab"
         count = iter(range(10, 100))
         monkeypatch.setattr(reader, "_read_aligned", lambda *_: b"%d" % next(count))
-        with pytest.raises(UnsteadyError, match="differed in each of 5 runs"):
+        with pytest.raises(UnsteadyError, match="changed during each of 5 reads"):
             reader.read_steady(lambda: reader.read(0, 2))
         assert next(count) == 10 + device.READ_ATTEMPTS
 
@@ -98,7 +98,7 @@ def test_several_reads_are_of_one_moment(path: str, monkeypatch: pytest.MonkeyPa
         assert reader.steadily(both) == (b"\1\1", None)
         given, unsteady = reader.steadily(both)
         assert given == b"\5\6"
-        assert "differed in each of 5 runs" in str(unsteady)
+        assert "changed during each of 5 reads" in str(unsteady)
 
 
 def test_a_shut_gate_writes_nothing(path: str) -> None:

@@ -266,7 +266,7 @@ def test_one_that_is_out_of_date_is_told_beside_other_damage(
     assert mdcinspect.main(["verify", *sound.paths]) == 1
     err = capsys.readouterr().err
     assert err.count("\n") == 2
-    assert "says it failed" in err
+    assert "lists it as failed" in err
 
 
 def test_damage_is_exit_1_and_one_line_each(
@@ -279,7 +279,7 @@ def test_damage_is_exit_1_and_one_line_each(
     assert mdcinspect.main(["rings", pair.paths[0]]) == 1
     lines = capsys.readouterr().err.splitlines()
     assert len(lines) == 2
-    assert any("no msgpack this program shows" in line for line in lines)
+    assert any("as msgpack" in line for line in lines)
     assert any("wrong checksum" in line for line in lines)
 
 
@@ -393,7 +393,7 @@ def nested(depth: int) -> object:
     ],
 )
 def test_strange_payloads_are_damage_and_nothing_else(payload: bytes) -> None:
-    with pytest.raises(DamagedError, match="no msgpack"):
+    with pytest.raises(DamagedError, match="as msgpack"):
         inspect_payload.decode_payload(payload, Where("/dev/x", 7))
 
 

@@ -148,7 +148,7 @@ def test_a_device_that_was_cut_short(tmp_path: Path, capsys: Capture, guarded: b
     assert found["absent"] == []
     for view in ("compare", "checkpoint"):
         assert mdcinspect.main([view, *paths]) == 1
-        assert "cut short: part of its data is missing" in capsys.readouterr().out
+        assert "truncated: part of its data is missing" in capsys.readouterr().out
     assert mdcinspect.main(["verify", paths[1]]) == 1
     assert f"{paths[1]}: a member of array" in capsys.readouterr().out
 
@@ -160,7 +160,7 @@ def test_a_device_that_was_cut_short_may_have_the_newest_data(
     plain.change(1, lambda one: replace(one, events=one.events + 9))
     os.truncate(plain.paths[1], 9 << 20)
     assert mdcinspect.main(["compare", *plain.paths]) == 1
-    assert "is missing; what is left is the newest" in capsys.readouterr().out
+    assert "is missing; the remaining data is the newest" in capsys.readouterr().out
 
 
 def test_a_plain_array_in_use_is_not_at_the_beginning_of_a_resync(
@@ -264,4 +264,4 @@ def test_members_of_two_arrays_are_told_apart(tmp_path: Path, capsys: Capture) -
     assert mdcinspect.main(["compare", *paths]) == 1
     err = capsys.readouterr().err
     assert err.count("\n") == 1
-    assert "members of one array can be compared" in err
+    assert "only members of the same array can be compared" in err

@@ -83,7 +83,7 @@ def test_bad_blocks_that_md_has_noted(tmp_path: Path, capsys: pytest.CaptureFixt
     err = capsys.readouterr().err
     assert err.count("\n") == 1
     assert f"{array.paths[1]} at byte" in err
-    assert "its bad block log has 11 sectors: its data there are not read" in err
+    assert "its bad block log lists 11 sectors, which are not read" in err
 
 
 def superblock(**changes: object) -> Callable[[Committed], object]:
@@ -136,25 +136,25 @@ DAMAGES: list[tuple[str, str, Callable[[Committed], object], str]] = [
         "damaged",
         "superblock",
         superblock(dev_roles=(0, 1, 7, *[sb.ROLE_SPARE] * 125)),
-        "role 7 is given away in an array of 2 devices",
+        "role 7 is assigned in an array of 2 devices",
     ),
     (
         "damaged",
         "superblock",
         superblock(dev_roles=(0, 1, 1, 1, *[sb.ROLE_SPARE] * 124)),
-        "role 1 is given away 3 times",
+        "role 1 is assigned 3 times",
     ),
-    ("damaged", "array", superblock(layout=7), "not that of its commit (1, 8): layout"),
-    ("damaged", "array", superblock(devflags=1), "not that of its commit (1, 8): devflags"),
-    ("damaged", "array", superblock(set_name="other"), "but another set_name"),
-    ("foreign", "array", superblock(dev_number=0), "device number 0 is also that of"),
+    ("damaged", "array", superblock(layout=7), "not match its commit (1, 8): layout"),
+    ("damaged", "array", superblock(devflags=1), "not match its commit (1, 8): devflags"),
+    ("damaged", "array", superblock(set_name="other"), "but a different set_name"),
+    ("foreign", "array", superblock(dev_number=0), "device number 0 is also used by "),
     (
         "foreign",
         "array",
         superblock(dev_roles=(0, 0, *[sb.ROLE_SPARE] * 126)),
-        "role 0 is also that of",
+        "role 0 is also used by ",
     ),
-    ("unfinished", "area", superblock(feature_map=0), "that of a plain one"),
+    ("unfinished", "area", superblock(feature_map=0), "the superblock is plain md"),
     ("overlap", "places", superblock(data_size_sectors=1 << 30), "the data ends at byte"),
     (
         "overlap",
@@ -164,8 +164,8 @@ DAMAGES: list[tuple[str, str, Callable[[Committed], object], str]] = [
     ),
     ("foreign", "area", header(lambda h: replace(h, device_uuid=UUID(int=1))), "area of device"),
     ("damaged", "area", header(lambda h: replace(h, covered_sectors=128)), "bitmaps cover 128"),
-    ("damaged", "area", nodes({"bitmap_slot": 1}), "bitmap slot 1 stands 2 times"),
-    ("damaged", "area", nodes({"voter_index": 2}), "ring 2 stands 2 times"),
+    ("damaged", "area", nodes({"bitmap_slot": 1}), "bitmap slot 1 occurs 2 times"),
+    ("damaged", "area", nodes({"voter_index": 2}), "ring 2 occurs 2 times"),
     ("misplaced", "area", nodes({"bitmap_slot": 64}), "bitmap slot 64 does not exist"),
     ("bad-checksum", "area", lambda a: a.patch(1, 262144 - 4096, b"MDCLNONC"), "nonce block"),
     ("torn", "rings", lambda a: a.patch(1, 270336 + 16384 * 5 - 8, b"\xff"), "torn"),
@@ -216,7 +216,7 @@ def test_two_states_of_one_commit(array: Committed, capsys: pytest.CaptureFixtur
     array.change_record(1, 4, payload=other.payload.replace(b"data", b"atad"))
     assert mdcinspect.main(["verify", *array.paths]) == 1
     err = capsys.readouterr().err
-    assert "commit (1, 4) of aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee is not the same as at" in err
+    assert "commit (1, 4) of aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee differs from the copy at" in err
 
 
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ def test_a_state_that_cannot_be(
     for number in (0, 1):
         array.change_record(number, 8, payload=payload)
     assert mdcinspect.main(["verify", *array.paths]) == 1
-    assert capsys.readouterr().err.count("holds a state that cannot be") == 2
+    assert capsys.readouterr().err.count("holds an invalid state") == 2
     assert mdcinspect.main(["checkpoint", *array.paths]) == 0
     assert "no, " not in capsys.readouterr().out  # the superblocks tell as much
 
@@ -247,7 +247,7 @@ def test_a_member_that_was_removed(array: Committed, capsys: pytest.CaptureFixtu
     array.fail(1)
     array.remove(1)
     assert mdcinspect.main(["verify", *array.paths]) == 1
-    assert "does not know this device: it was removed" in capsys.readouterr().err
+    assert "does not list this device: it was removed" in capsys.readouterr().err
     assert mdcinspect.main(["verify", array.paths[0]]) == 0
 
 
@@ -278,4 +278,4 @@ def test_an_area_with_fewer_rings_than_voters(
         array.patch(number, made.area.header_offset_bytes(0), encode_header(made))
         array.change(number, lambda one: replace(one, events=one.events + 2))
     assert mdcinspect.main(["verify", *array.paths]) == 1
-    assert "a ring was damaged or put back" in capsys.readouterr().err
+    assert "a ring was damaged or restored from an old copy" in capsys.readouterr().err
