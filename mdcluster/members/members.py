@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from mdcluster.blockdev import duplicate_advice
 from mdcluster.core.model import (
     ZERO,
     AdoptArray,
@@ -585,7 +586,6 @@ def _otherwise_named(seen: Look, claim: Claim) -> str:
 
 
 def _twice(claim: Claim, seen: Sequence[Look], what: str) -> str:
-    return (
-        f"{seen[0].path} and {seen[1].path} both show {what} of device {claim.device}: one is a "
-        "clone of the other; take it away or wipe it"
-    )
+    one, other = seen[0].path, seen[1].path
+    advice = duplicate_advice(one, other)
+    return f"{one} and {other} both show {what} of device {claim.device}: {advice}"

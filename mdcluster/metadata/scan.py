@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import Final
 from uuid import UUID
 
+from mdcluster.blockdev import duplicate_advice
 from mdcluster.metadata import layout
 from mdcluster.metadata.cluster_area import Header, newest_header
 from mdcluster.metadata.device import DeviceReader
@@ -441,7 +442,7 @@ def _copies(pairs: Sequence[tuple[Member, Superblock]]) -> list[MetadataError]:
                 ForeignError(
                     Where(member.path, SUPER_OFFSET_BYTES),
                     f"same device UUID {md_uuid(superblock.device_uuid)} as {other}",
-                    "name one path only; a clone must be wiped or taken away",
+                    duplicate_advice(other, member.path),
                 )
             )
     return problems

@@ -1,0 +1,65 @@
+"""Properties of block devices, from sysfs. No device is opened."""
+
+import os
+import stat
+from pathlib import Path
+
+SYS = Path("/sys")
+
+
+def sysfs_dir(path: str) -> Path | None:
+    """None if the path is not a block device."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    if not stat.S_ISBLK(status.st_mode):
+        return None
+    return (SYS / f"dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}").resolve()
+
+
+def attribute(device: Path, name: str) -> str:
+    """Empty if this kind of device does not have it."""
+    try:
+        return (device / name).read_text(errors="replace").strip()
+    except OSError:
+        return ""
+
+
+def disks_below(device: Path) -> list[Path]:
+    """The whole disks under a partition or a device-mapper stack; a disk gives itself."""
+    if attribute(device, "partition"):
+        device = device.parent
+    slaves = sorted(device.glob("slaves/*"))
+    return [disk for slave in slaves for disk in disks_below(slave.resolve())] or [device]
+
+
+def wwid(path: str) -> str:
+    """Of the one LUN or namespace that the device lies on; empty if unknown."""
+    device = sysfs_dir(path)
+    disks = disks_below(device) if device else []
+    found = {attribute(disk, "device/wwid") or attribute(disk, "wwid") for disk in disks}
+    return found.pop() if len(found) == 1 else ""
+
+
+def command_timeout_ms(path: str) -> int:
+    """The longest of its disks; 0 if none has one."""
+    device = sysfs_dir(path)
+    values = [attribute(disk, "queue/io_timeout") for disk in disks_below(device)] if device else []
+    return max((int(value) for value in values if value.isdecimal()), default=0)
+
+
+def duplicate_advice(one: str, other: str) -> str:
+    """For two paths with the same metadata. Wiping a second path to a disk would wipe the disk."""
+    first, second = wwid(one), wwid(other)
+    if first and first == second:
+        return (
+            f"they lead to the same disk (WWID {first}), so wipe neither; set up multipath and "
+            "use its device, or list one path in [driver] members"
+        )
+    if (first and second) or not (sysfs_dir(one) or sysfs_dir(other)):
+        return "one is a clone of the other; remove or wipe the clone"
+    return (
+        "they are two paths to one disk (set up multipath), or one is a clone (detach it); "
+        "wipe neither until you know"
+    )
