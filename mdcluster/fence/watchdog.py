@@ -44,6 +44,7 @@ WDIOF_MAGICCLOSE = 0x0100
 WDIOF_ALARMONLY = 0x0400
 WDIOF_KEEPALIVEPING = 0x8000
 MAGIC_CLOSE = b"V"
+IPMI_ACTION = Path("/sys/module/ipmi_watchdog/parameters/action")
 
 Ioctl = Callable[[int, int, bytes], bytes]
 
@@ -87,6 +88,8 @@ class WatchdogDevice:
             told = self._ioctl(self._fd, WDIOC_GETSUPPORT, bytes(INFO.size))
             options, _, name = INFO.unpack(told)
             identity = name.split(b"\0")[0].decode("ascii", "replace")
+            if identity == "IPMI":
+                options |= _ipmi_options()
             self._refuse_useless(options, identity)
             if options & WDIOF_SETTIMEOUT:
                 self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
@@ -125,6 +128,13 @@ class WatchdogDevice:
                 os.write(self._fd, MAGIC_CLOSE)
         finally:
             os.close(self._fd)
+
+
+def _ipmi_options() -> int:
+    """ipmi_watchdog implements these and advertises none (drivers/char/ipmi/ipmi_watchdog.c)."""
+    options = WDIOF_SETTIMEOUT | WDIOF_MAGICCLOSE | WDIOF_KEEPALIVEPING
+    resets = IPMI_ACTION.read_text().strip() in ("reset", "power_cycle", "power_off")
+    return options if resets else options | WDIOF_ALARMONLY
 
 
 class NoWatchdog:

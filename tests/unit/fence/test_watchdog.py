@@ -280,3 +280,23 @@ def _is(fd: int, path: Path) -> bool:
         return os.path.samestat(os.fstat(fd), path.stat())
     except OSError:
         return False
+
+
+def test_ipmi_watchdog_advertises_nothing_and_works(tmp_path, monkeypatch):
+    timeout = [wd.TIMEOUT.pack(60)]
+
+    def ioctl(fd, request, data):
+        if request == wd.WDIOC_SETTIMEOUT:
+            timeout[0] = data
+        return wd.INFO.pack(0, 1, b"IPMI") if request == wd.WDIOC_GETSUPPORT else timeout[0]
+
+    monkeypatch.setattr(wd, "IPMI_ACTION", tmp_path / "action")
+    (tmp_path / "device").touch()
+    device = WatchdogDevice(tmp_path / "device", 10, ioctl)
+    wd.IPMI_ACTION.write_text("reset\n")
+    device.set_up()
+    assert timeout == [wd.TIMEOUT.pack(10)]
+    wd.IPMI_ACTION.write_text("none\n")
+    with pytest.raises(WatchdogError, match="does not reset the host"):
+        device.set_up()
+    device.close(stop=False)
