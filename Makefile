@@ -97,11 +97,13 @@ fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire
 	$(BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
 
 tools: ## the tools that tests compare with: installed if root, named if not
-	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio
+	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio \
+		fence_dummy:fence-agents
 
 vm-tools: ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \
-		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm udevadm:udev systemctl:systemd
+		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm udevadm:udev systemctl:systemd \
+		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi fence_dummy:fence-agents
 
 $(READY): setup.cfg pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'

@@ -5,8 +5,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.config.settings import Settings
+from mdcluster.config.settings import PARTITIONS, Settings
+from mdcluster.fence import checks
 from mdcluster.fence.build import absent
+from mdcluster.fence.stall import longest_stall_ms, stall_warnings
+from mdcluster.md.kernel.state import TESTED_KERNELS, kernel_version
+from mdcluster.members.look import candidates
+from mdcluster.members.places import PLACES, load_places
 
 ROOT = Path("/")
 CHRONY: Final = ("etc/chrony.conf", "etc/chrony/chrony.conf", "etc/chrony/conf.d/*.conf")
@@ -14,9 +19,28 @@ SLEW_PPM: Final = 83333.333
 """By how much chronyd may change the rate, unless it is told otherwise: chrony.conf(5)."""
 
 
-def doubts(settings: Settings) -> Iterator[str]:
+def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
     yield from absent(settings)
     yield from _fast_clock(settings.timing.drift_ppm)
+    yield from _fencing(settings, settings_file)
+    if settings.driver.kind == "kernel" and kernel_version() not in TESTED_KERNELS:
+        running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
+        yield (
+            f"Linux {running} is an untested kernel (tested: {', '.join(tested)}): run "
+            "mdclusterd --self-test before this host writes to an array"
+        )
+
+
+def _fencing(settings: Settings, settings_file: Path | None) -> Iterator[str]:
+    fence = settings.fence
+    metadata = checks.metadata_of(fence.agent)
+    if fence.agent is not None:
+        yield from checks.agent_warnings(fence.agent, metadata, settings_file)
+    yield from stall_warnings(longest_stall_ms(settings, metadata), fence.stall_limit_ms, ROOT)
+    members = candidates((), load_places(settings.paths.state_dir / PLACES).values())
+    named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
+    yield from checks.timeout_warnings(settings, members or candidates(named))
+    yield from checks.reservation_warnings(fence.reservations, members)
 
 
 def _fast_clock(drift_ppm: int) -> Iterator[str]:

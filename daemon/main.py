@@ -126,13 +126,21 @@ def _node(args: argparse.Namespace) -> int:
     except MdclusterError as error:
         return _fail(error)
     if args.check:
-        return _check(settings, file, line)
+        return _check(settings, file, line, Path(args.config or SETTINGS_FILE))
     # This takes its time to load; mistakes in files are to be told at once.
     from mdcluster.daemon.service import Place, Service  # noqa: PLC0415
 
     take_resources()
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
-    place = Place(settings, Path(args.clusterips), file, line, read_settings, args.reset_timing)
+    place = Place(
+        settings,
+        Path(args.clusterips),
+        file,
+        line,
+        read_settings,
+        args.reset_timing,
+        Path(args.config or SETTINGS_FILE),
+    )
     try:
         return asyncio.run(_serve(Service(place, SystemdNotifier())))
     except Exception as error:  # a bug has an exit code, too; Python's own says: wrong files
@@ -142,7 +150,7 @@ def _node(args: argparse.Namespace) -> int:
         return _code(error)
 
 
-def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
+def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: Path) -> int:
     """Tell what the files come to; the exit code is the one that the daemon would end with."""
     print("\n".join([f"this node: {me.name}", "nodes:", *_node_rows(file)]))
     print("\n".join([*proof(settings.timing), *described(settings)]))
@@ -158,7 +166,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine) -> int:
             "clusterips has two voters, and a cluster of two survives no loss of a node: add a "
             "third, even if it does nothing but vote"
         )
-    for text in (*doubts(settings), *warnings):
+    for text in (*doubts(settings, settings_file), *warnings):
         print(f"mdclusterd: warning: {text}", file=sys.stderr)
     codes = [_fail(error) for error in errors]
     return codes[0] if codes else 0

@@ -46,14 +46,14 @@ from mdcluster.core.model import (
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
 from mdcluster.core.view import NodeView
+from mdcluster.daemon.fencing import start_fencing
 from mdcluster.daemon.host import doubts
 from mdcluster.daemon.keys import plain_text_warnings
 from mdcluster.daemon.mdstat import MdstatCopy
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.timings import READ_AT_START, current_hello, starting_timing, with_live_timing
-from mdcluster.fence.build import check_names, providers
-from mdcluster.fence.chain import FenceChain
+from mdcluster.fence.build import check_names
 from mdcluster.fence.process import ProcessLock, alone
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
 from mdcluster.gate import Gate, boottime_ms
@@ -96,6 +96,7 @@ class Place:
     line: NodeLine
     read_settings: Callable[[], Settings] = Settings
     reset_timing: bool = False
+    settings_file: Path | None = None
 
 
 class Service:
@@ -241,14 +242,18 @@ class Service:
         history = History(settings.paths.state_dir, lambda: node.ledger.term)
         owned.callback(history.close)
         spectator = self._place.line.spectator
+        fencing, reserving = await start_fencing(
+            owned, settings, node, driver, members.registry, runtime.feed
+        )
         executor = Executor(
             driver,
             members,
             LocalArrays(me, driver, members, spectator=spectator, known=known),
-            FenceChain(providers(settings)),
+            fencing,
             runtime.feed,
             runtime.broken,
             inherited=inherited,
+            reserving=reserving,
         )
         owned.push_async_callback(runtime.close)
         self._peers = peers = self._peers_of(runtime, node, store)
@@ -498,7 +503,8 @@ class Service:
         """Of what `--check` warns of, too: not everybody runs that."""
         for text in plain_text_warnings(self._place.cluster_file):
             log.warning("%s", text)
-        for text in await asyncio.to_thread(lambda: [*doubts(self._settings)]):
+        found = doubts(self._settings, self._place.settings_file)
+        for text in await asyncio.to_thread(lambda: [*found]):
             log.warning("%s", text)
 
     async def _tell_systemd(self, runtime: Runtime) -> None:

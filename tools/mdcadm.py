@@ -103,6 +103,10 @@ def _one(command: Command, output: Output) -> int:
         )
         return code
     with Client(path) as client:
+        if action == "test-fencing":
+            from mdcluster.tools import fence_test  # noqa: PLC0415
+
+            return fence_test.run(command, client, output)
         if action in reports.REPORTS:
             return reports.REPORTS[action](command, client, output)
         from mdcluster.tools.actions import Changer  # noqa: PLC0415

@@ -169,17 +169,26 @@ def check_timing(command: Command, output: Output) -> int:
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import proof, violations  # noqa: PLC0415
     from mdcluster.fence.build import described  # noqa: PLC0415
+    from mdcluster.fence.checks import metadata_of  # noqa: PLC0415
+    from mdcluster.fence.stall import describe_stall, longest_stall_ms  # noqa: PLC0415
 
     path = command.given.get("config", str(SETTINGS_FILE))
     settings = load_settings(path, required=command.has("config"))
     timing, fencing = settings.timing, list(described(settings))
+    stall_ms = longest_stall_ms(settings, metadata_of(settings.fence.agent))
     told, broken = proof(timing), violations(timing)
     if command.has("json"):
         output.print_json(
-            {"timing": timing, "proof": told, "fencing": fencing, "violations": broken}
+            {
+                "timing": timing,
+                "proof": told,
+                "fencing": fencing,
+                "violations": broken,
+                "longest_stall_ms": stall_ms,
+            }
         )
     else:
-        output.print("".join(f"{line}\n" for line in [*told, *fencing]))
+        output.print("".join(f"{line}\n" for line in [*told, *fencing, describe_stall(stall_ms)]))
     for text in broken:
         output.error(text)
     return 1 if broken else 0

@@ -13,7 +13,7 @@ from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import Wrong
 from mdcluster.core.timing import Timing
 
-PROVIDERS = ("reboot", "agent", "watchdog", "process")
+PROVIDERS = ("reboot", "agent", "watchdog", "process", "reservation")
 OPTIONS_MAX = 32
 OPTION_CHARS_MAX = 256
 NODES_MAX = 64
@@ -33,15 +33,20 @@ class Agent:
     nodes: by name of clusterips the options of that host, ``[fence.agent.nodes.NAME]``; only
     hosts named here are switched off. deadline_ms: of each run. verify: ask for the status
     afterwards, and believe nothing but "off". settle_ms: when nothing can land any more of what a
-    host sent before it was off; None: after timing.device_timeout_ms.
+    host sent before it was off; None: after timing.device_timeout_ms. action: "reboot" switches
+    the host on again.
     """
 
     command: Path
     options: Options = field(default_factory=dict)
     nodes: Mapping[str, Options] = field(default_factory=dict)
-    deadline_ms: int = 20_000
+    deadline_ms: int = 0  # 0: enough for the agent's own timeouts
     settle_ms: int | None = None
     verify: bool = True
+    action: str = "off"
+
+    def options_of(self, node: str) -> Options:
+        return {**self.options, **self.nodes.get(node, {})}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +56,8 @@ class Fencing:
     watchdog: Path | None = None
     order: tuple[str, ...] | None = None
     agent: Agent | None = None
+    reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register
+    stall_limit_ms: int | None = None  # the write stall that the software above tolerates
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
         """The providers in the order in which they are asked; an administrator comes last.
@@ -61,6 +68,7 @@ class Fencing:
         if self.order is not None:
             return self.order
         found = ["reboot" if driver_kind == "kernel" else "process"]
+        found += ["reservation"] if self.reservations else []
         found += ["agent"] if self.agent is not None else []
         found += ["watchdog"] if self.watchdog is not None else []
         return tuple(found)
@@ -77,6 +85,15 @@ def order(value: object) -> tuple[str, ...]:
     if len(set(value)) < len(value):
         raise Wrong("each provider once")
     return tuple(value)
+
+
+def devices(value: object) -> tuple[str, ...]:
+    paths = [value] if isinstance(value, str) else value
+    if not isinstance(paths, list) or not all(
+        isinstance(path, str) and path.startswith("/") and path.isprintable() for path in paths
+    ):
+        raise Wrong('the paths or globs of the members, e.g. ["/dev/disk/by-id/wwn-0x6001405*"]')
+    return tuple(paths)
 
 
 def options(value: object) -> Options:
@@ -126,6 +143,14 @@ def mistakes(fencing: Fencing, timing: Timing, driver_kind: str) -> Iterator[tup
     if "reboot" in order_ and driver_kind != "kernel":
         text = "embedded arrays end with a process; that another one has begun is seen by its lock"
         yield "fence", "order", f'fence.order names "reboot", but {text}'
+    if ("reservation" in order_) != bool(fencing.reservations):
+        yield (
+            "fence",
+            "order",
+            'set both fence.reservations and "reservation" in fence.order, or neither',
+        )
+    if fencing.reservations and driver_kind != "kernel":
+        yield "fence", "reservations", 'fence.reservations needs [driver] kind = "kernel"'
     yield from _agent_mistakes(fencing.agent)
 
 

@@ -275,7 +275,12 @@ _SECTIONS: dict[str, _Checks] = {
         "format": _choice("text", "json"),
         "level": _choice("debug", "info", "warning", "error"),
     },
-    "fence": {"watchdog": _path, "order": fencing.order},
+    "fence": {
+        "watchdog": _path,
+        "order": fencing.order,
+        "reservations": fencing.devices,
+        "stall_limit_ms": _integer(1, 86_400_000),
+    },
     "fence.agent": {
         "command": _path,
         "options": fencing.options,
@@ -283,6 +288,7 @@ _SECTIONS: dict[str, _Checks] = {
         "deadline_ms": _integer(*fencing.DEADLINE_LIMITS),
         "settle_ms": _integer(*fencing.SETTLE_LIMITS),
         "verify": _boolean,
+        "action": _choice("off", "reboot"),
     },
 }
 _TOP = [name for name in _SECTIONS if "." not in name]

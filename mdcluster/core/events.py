@@ -282,6 +282,22 @@ class FenceWaits:
     life: Life
     why: str
     heard_ms: int
+    retry_ms: int = 0  # when a provider's wait ends; 0: unknown
+
+
+@dataclass(frozen=True, slots=True)
+class FenceStarted:
+    """A provider acts on the host and cannot be called back. Fenced or FenceWaits follows."""
+
+    life: Life
+    what: str
+
+
+@dataclass(frozen=True, slots=True)
+class Preempted:
+    """A reservation locks this host out of a member: its I/O errors say nothing of members."""
+
+    path: str
 
 
 Event = (
@@ -315,4 +331,6 @@ Event = (
     | MemberFailed
     | Fenced
     | FenceWaits
+    | FenceStarted
+    | Preempted
 )

@@ -9,6 +9,7 @@ Rules of this file:
 * silence proves nothing: a silent node is suspect, then evicted, but what depends on its
   end waits until a fence provider confirms it, or it answers again;
 * no provider may act on a host before it has been silent for `fence_delay_ms`;
+* a node that answers while a provider acts on it stays out until that has ended;
 * a daemon may end, and be started again, while its host goes on: providers are told;
 * a provider that goes by time counts from the last request for an I/O lease that could be
   granted: nothing else that a node says lets it write for longer. So a life that is to be
@@ -22,7 +23,7 @@ Rules of this file:
 from mdcluster.core.effects import NEVER, Fence, HoldAll
 from mdcluster.core.election import Election
 from mdcluster.core.env import Env
-from mdcluster.core.events import Fenced, FenceWaits
+from mdcluster.core.events import Fenced, FenceStarted, FenceWaits, Preempted
 from mdcluster.core.ledger import Ledger
 from mdcluster.core.messages import Beat, BeatAck, Query, Report
 from mdcluster.core.model import Life, NodeId
@@ -85,6 +86,7 @@ class Membership:
         self._condemned: dict[Life, int] = {}  # to be fenced though they beat; last heard
         self._term_ms = 0  # when this node's term as writer began
         # as anybody
+        self._acted_on: dict[Life, str] = {}  # by a provider, which may outlast the term
         self.suspects: frozenset[NodeId] = frozenset()
         self._ask = 0
         self._asked_ms: dict[int, int] = {}
@@ -183,7 +185,7 @@ class Membership:
 
     def _grantable(self, node: NodeId) -> int:
         """The request of this node that may be granted now (0: none)."""
-        peer = self.peers.get(node)
+        peer = None if self.is_kept_out(node) else self.peers.get(node)
         return 0 if peer is None or self.lives[node] in self._condemned else peer.ask
 
     def on_beat_ack(self, sender: Life, msg: BeatAck) -> None:
@@ -197,6 +199,9 @@ class Membership:
         peer.file_digest = msg.file_digest
         peer.digest = msg.digest
         peer.trouble = msg.trouble
+        if self.is_kept_out(sender.node):
+            self._election.on_round_ack(sender.node, msg.round)
+            return
         if sender not in self._condemned:
             self.fencing.pop(sender, None)
         self._election.on_round_ack(sender.node, msg.round)
@@ -239,6 +244,7 @@ class Membership:
         suspects = {
             node for node, peer in self.peers.items() if now - peer.last_ack_ms > t.suspect_ms
         }
+        suspects |= {life.node for life in self._acted_on}
         for node in sorted(suspects - self.suspects):
             self._env.notify("node_suspect", node=node, name=self._env.name_of(node))
         self.suspects = frozenset(suspects)
@@ -339,16 +345,39 @@ class Membership:
             silent_ms += peer.absent_ms
         return max(self._env.timing.fence_delay_ms - silent_ms, 0)
 
+    def on_fence_started(self, ev: FenceStarted) -> None:
+        self._acted_on[ev.life] = ev.what
+        if ev.life in self.fencing:
+            self.fencing[ev.life] = ev.what
+        self._env.notify("fence_started", node=ev.life.node, what=ev.what)
+
+    def is_kept_out(self, node: NodeId) -> bool:
+        """In any incarnation: a power switch hits whatever runs on the host."""
+        return any(life.node == node for life in self._acted_on)
+
+    def on_preempted(self, ev: Preempted) -> None:
+        """As with an md that hangs: suspend all writes, and leave the cluster until a reboot."""
+        why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
+        if not self.hung:
+            self._env.notify("preempted", why=why)
+        self.hung = self._election.broken = why
+        if self._election.is_writer:
+            self._election.stand_down(why)
+
     def on_fence_waits(self, ev: FenceWaits) -> None:
+        self._acted_on.pop(ev.life, None)
         if ev.life in self.fencing:
             self.fencing[ev.life] = ev.why
-            self._env.after(("fence", ev.life.node, ev.life.boot_id), self._env.timing.retry_max_ms)
+            longest_ms = self._env.timing.retry_max_ms
+            retry_ms = min(ev.retry_ms or longest_ms, longest_ms)
+            self._env.after(("fence", ev.life.node, ev.life.boot_id), retry_ms)
 
     def on_fence_timer(self, life: Life) -> None:
         if self._election.is_writer and life in self.fencing:
             self._ask_providers(life)
 
     def on_confirmed(self, ev: Fenced) -> None:
+        self._acted_on.pop(ev.life, None)
         if ev.life not in self.fencing:
             return  # it has answered meanwhile, or this node is no writer any more
         if ev.heard_ms == self.heard_ms(ev.life):
@@ -393,6 +422,10 @@ class Membership:
             if (why := self.trouble_of(node))
         ]
         ends = "its host is restarted" if self._outlives else "its daemon is restarted"
+        for life, what in sorted(self._acted_on.items()):
+            name = self._env.name_of(life.node)
+            text = f"{name} is kept out even if it answers: {what}"
+            out.append(Wait(life.node, Cause.FENCING, text, (name,), "the fencing attempt ends"))
         for life, how in sorted(self.fenced.items()):
             if life.node in self.up and self.lives[life.node] == life:
                 name = self._env.name_of(life.node)

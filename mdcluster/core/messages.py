@@ -128,6 +128,7 @@ class Report:
     running: tuple[ArrayId, ...]
     holds: tuple[HoldReport, ...]
     serial_holds: bool
+    registers: bool = added(False, optional=True)  # it has a reservation key on all its members
 
 
 # --- commits -----------------------------------------------------------------------------

@@ -181,6 +181,7 @@ class Node:
         self._spectator = spectator
         self._lease_before_ms = lease_before_ms
         self._serial_holds = serial_holds
+        self.registers = False  # set by the daemon: see Report
         self.me = me
         self._start = start
         self._outlives = outlives
@@ -411,7 +412,10 @@ class Node:
         running = tuple(self.replica.running)
         applied = tuple(sorted(self.replica.applied.items()))
         holds = self.holds.reports()
-        self.env.send(writer, Report(term, applied, running, holds, self._serial_holds))
+        self.env.send(
+            writer,
+            Report(term, applied, running, holds, self._serial_holds, registers=self.registers),
+        )
 
     # --- a replica ----------------------------------------------------------------------
 

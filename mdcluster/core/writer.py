@@ -134,6 +134,10 @@ class Writer:
     # --- changes ---------------------------------------------------------------------------
 
     def on_propose(self, sender: Life, msg: Propose) -> None:
+        membership = self._node.membership
+        cut_off = sender in membership.fenced or membership.is_kept_out(sender.node)
+        if cut_off and isinstance(msg.change, FailMember):
+            return  # the fence itself may cause its I/O errors
         if self._node.election.is_writer:
             self._node.commits.propose(Ask(msg.proposal, msg.change, msg.force, sender.node))
             if isinstance(msg.change, FailMember):

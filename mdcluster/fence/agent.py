@@ -9,14 +9,15 @@ Rules of this file:
 
 * only a host that has options of its own in the settings is switched off: with those of another,
   or with none, an agent might switch off anything;
-* a node that has shown another life is never switched off for the former one;
-* nor is one whose daemon has just ended while its host goes on: it may be restarted;
+* the agent's `delay` is served here, where a node that returns can still be spared. A run that
+  has started is never taken back: the core keeps the node out until it ends;
 * a success is remembered and not repeated; then what the host sent is waited for (settle_ms). It
   counts no more once that life may have been heard since: the agent was wrong;
 * an agent that failed is tried again after a pause that doubles.
 """
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,13 +26,14 @@ from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_expo
 from mdcluster.config.fencing import Agent
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model import Life
+from mdcluster.fence.metadata import READ_DEADLINE_S, Metadata, read_metadata, seconds_as_ms
+from mdcluster.fence.monitor import STATUS_OFF, STATUS_ON, AgentMonitor
 from mdcluster.fence.program import Outcome, run_bounded
-from mdcluster.fence.provider import Confirmed, Waits
+from mdcluster.fence.provider import RESTART_MS, Confirmed, Observer, Waits, reprieve
 from mdcluster.gate import boottime_ms
 
-STATUS_OFF = 2
-RESTART_MS = 15_000
-"""How long a daemon may take to be there again: a start takes seconds, and systemd waits before."""
+__all__ = ["RESTART_MS", "STATUS_OFF", "AgentFence"]
+
 PAUSE_MIN_MS = 2_000
 PAUSE_MAX_MS = 60_000
 LIVES_MAX = 256
@@ -39,6 +41,8 @@ RUNS = 3
 """Deadlines that one attempt may take: off; a status, asked for until then; the last of these."""
 END_S = 5.0
 """How long it may take, beyond them, to kill an agent and everything it started."""
+QUIET_MS = 2_000
+"""A node that answered during the run must be seen to fall silent, whatever settle_ms is."""
 
 
 @dataclass(slots=True)
@@ -48,66 +52,132 @@ class _Failed:
     pause_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Off:
+    at_ms: int
+    heard_ms: int  # of the request that led to it
+
+
 class AgentFence:
-    """Switches hosts off. settle_ms: until nothing can land of what they sent before."""
+    """Switches hosts off. settle_ms: until nothing can land of what they sent before; a function
+    where that can change. inspect: read the agent's metadata before using it."""
 
     name = "agent"
 
     def __init__(
-        self, agent: Agent, settle_ms: int, clock_ms: Callable[[], int] = boottime_ms
+        self,
+        agent: Agent,
+        settle_ms: int | Callable[[], int],
+        clock_ms: Callable[[], int] = boottime_ms,
+        *,
+        observer: Observer | None = None,
+        inspect: bool = False,
     ) -> None:
         self._agent = agent
-        self._settle_ms = settle_ms
+        self._settle_ms = settle_ms if callable(settle_ms) else lambda: settle_ms
         self._clock_ms = clock_ms
-        self.deadline_s = RUNS * agent.deadline_ms / 1000 + END_S
-        self._off_ms: dict[Life, int] = {}
+        self._observer = observer or Observer()
+        self._metadata = None if inspect else Metadata()
+        self._monitor: AgentMonitor | None = None
+        self._due_ms: dict[tuple[Life, int], int] = {}
+        self._off: dict[Life, _Off] = {}
         self._failed: dict[Life, _Failed] = {}
+        self._powering_on: dict[str, asyncio.Task[Outcome]] = {}
+
+    @property
+    def deadline_s(self) -> float:
+        run_s = max(map(self._run_deadline_s, self._agent.nodes), default=0)
+        return max(RUNS * run_s, READ_DEADLINE_S) + END_S
+
+    def _run_deadline_s(self, name: str) -> float:
+        return (self._metadata or Metadata()).deadline_ms(self._agent, name) / 1000
+
+    async def metadata(self) -> Metadata | None:
+        """Read once; None while the agent cannot be run."""
+        if self._metadata is None:
+            self._metadata = await read_metadata(self._agent.command) or self._metadata
+        return self._metadata
+
+    async def monitor(
+        self, connected: Callable[[], Collection[str]], term: Callable[[], int]
+    ) -> None:
+        """Until cancelled; see monitor.py."""
+        metadata = await self.metadata() or Metadata()
+        if self._agent.verify and not metadata.refusal(self._agent):
+            self._monitor = AgentMonitor(
+                self.status, lambda: self._agent.nodes.keys() & connected(), term, self._clock_ms
+            )
+            await self._monitor.run()
+
+    async def status(self, name: str) -> Outcome:
+        """Changes nothing."""
+        return await self._run(name, "status")
 
     async def fence(self, ask: Fence) -> Confirmed | Waits:
         if self._may_have_spoken(ask):
-            del self._off_ms[ask.life]
-        if ask.life in self._off_ms:
+            del self._off[ask.life]
+        if ask.life in self._off:
             return self._settle(ask)
-        refusal = self._why_not(ask)
-        if refusal:
-            return Waits(refusal)
-        why = await self._switch_off(ask.name)
-        if why:
+        if waits := self._why_not(ask) or await self._untrusted(ask):
+            return waits
+        self._observer.started(ask, f"{self._agent.command.name} is switching it off")
+        if why := await self._switch_off(ask.name):
             return self._note_failure(ask, why)
         self._failed.pop(ask.life, None)
-        _make_room(self._off_ms)
-        self._off_ms[ask.life] = self._clock_ms()
+        _make_room(self._off)
+        self._off[ask.life] = _Off(self._clock_ms(), ask.heard_ms)
+        if self._agent.action == "reboot":  # the fence holds whether or not this succeeds
+            self._powering_on[ask.name] = asyncio.create_task(self._run_logged(ask.name, "on"))
         return self._settle(ask)
 
     def _may_have_spoken(self, ask: Fence) -> bool:
         """Since it was called off; a daemon that has just come may be that of the next life."""
-        off_ms = self._off_ms.get(ask.life, ask.heard_ms)
-        return ask.heard_ms > off_ms and ask.succeeded_ms == NEVER and not ask.closed
+        off = self._off.get(ask.life)
+        heard = off is not None and ask.heard_ms > off.at_ms
+        return heard and ask.succeeded_ms == NEVER and not ask.closed
 
-    def _why_not(self, ask: Fence) -> str:
-        if ask.succeeded_ms != NEVER:
-            return f"{ask.name} lives another life by now and is not switched off for this one"
+    def _why_not(self, ask: Fence) -> Waits | None:
         if ask.name not in self._agent.nodes:
-            return f"there is no [fence.agent.nodes.{ask.name}] in the settings"
-        left_ms = ask.heard_ms + RESTART_MS - self._clock_ms()
-        if ask.closed and left_ms > 0:
-            return (
-                f"the daemon of {ask.name} has ended, not its host: it may start for {left_ms} ms"
-            )
-        if ask.delay_ms:
-            return f"{ask.name} has {ask.delay_ms} ms left to answer (timing.fence_delay_ms)"
+            return Waits(f"there is no [fence.agent.nodes.{ask.name}] in the settings")
+        now_ms = self._clock_ms()
+        if waits := reprieve(ask, now_ms):
+            return waits
+        _make_room(self._due_ms)
+        delay_ms = seconds_as_ms(self._agent.options_of(ask.name), "delay")
+        left_ms = self._due_ms.setdefault((ask.life, ask.heard_ms), now_ms + delay_ms) - now_ms
+        if left_ms > 0:
+            return Waits(f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms)
         failed = self._failed.get(ask.life)
-        left_ms = failed.again_ms - self._clock_ms() if failed is not None else 0
-        if failed is not None and left_ms > 0:
-            return f"{failed.why}; it is tried again in {-(-left_ms // 1000)} s"
-        return ""
+        if failed is not None and (left_ms := failed.again_ms - now_ms) > 0:
+            return Waits(f"{failed.why}; it is tried again in {-(-left_ms // 1000)} s", left_ms)
+        return None
+
+    async def _untrusted(self, ask: Fence) -> Waits | None:
+        """After a check that took time, the core must ask again: the node may have returned."""
+        command = self._agent.command
+        if self._metadata is None:
+            if await self.metadata() is None:
+                return self._note_failure(ask, f"{command} cannot be run, or hangs on metadata")
+            return Waits(f"{command.name} is about to run", 1)
+        if refusal := self._metadata.refusal(self._agent):
+            return Waits(refusal)
+        if self._monitor is None or not self._monitor.distrusts(ask):
+            return None
+        if (await self._run_logged(ask.name, "status")).code == STATUS_ON:
+            self._monitor.forget(ask.name)
+            return Waits(f"{command.name} is about to run", 1)
+        why = f"{command.name} is not trusted: it reported {ask.name} as off while it was running"
+        return self._note_failure(ask, why)
 
     def _settle(self, ask: Fence) -> Confirmed | Waits:
-        left_ms = self._off_ms[ask.life] + self._settle_ms - self._clock_ms()
+        off = self._off[ask.life]
+        answered = off.heard_ms < ask.heard_ms <= off.at_ms
+        left_ms = off.at_ms + max(self._settle_ms(), QUIET_MS * answered) - self._clock_ms()
         if left_ms > 0:
             return Waits(
-                f"{ask.name} is off; {left_ms} ms more, until nothing it sent can land "
-                "(fence.agent.settle_ms)"
+                f"{ask.name} is off; {left_ms} ms more for its writes in flight "
+                "(fence.agent.settle_ms)",
+                left_ms,
             )
         return Confirmed(f"{self._agent.command.name} has switched {ask.name} off")
 
@@ -121,35 +191,45 @@ class AgentFence:
     async def _switch_off(self, name: str) -> str:
         """'' if the host is off for certain, else what went wrong."""
         command = self._agent.command
-        try:
-            off = await self._run(name, "off")
-            if off.code != 0:
-                return f"{command.name} could not switch {name} off: {off.told}"
-            status = await self._status(name) if self._agent.verify else None
-        except OSError as error:
-            return f"{command} cannot be run: {error.strerror}"
+        off = await self._run_logged(name, "off")
+        if off.code != 0:
+            return f"{command.name} could not switch {name} off: {off.told}"
+        status = await self._until_off(name) if self._agent.verify else None
         if status is None or status.code == STATUS_OFF:
             return ""
         return f"{command.name} does not report {name} as off: status: {status.told}"
 
-    async def _status(self, name: str) -> Outcome:
+    async def _until_off(self, name: str) -> Outcome:
         """Asked until it is "off": that may take a moment, and to ask changes nothing."""
         asking = AsyncRetrying(
             retry=retry_if_result(lambda status: status.code != STATUS_OFF),
             wait=wait_exponential(multiplier=0.1, max=2),
-            stop=stop_after_delay(self._agent.deadline_ms / 1000),
+            stop=stop_after_delay(self._run_deadline_s(name)),
             retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
         )
-        outcome: Outcome = await asking(self._run, name, "status")
+        outcome: Outcome = await asking(self._run_logged, name, "status")
         return outcome
 
+    async def _run_logged(self, name: str, action: str) -> Outcome:
+        outcome = Outcome(None, "cancelled")
+        try:
+            outcome = await self._run(name, action)
+            return outcome
+        finally:
+            self._observer.ran(name, self._agent.command.name, action, outcome.told)
+
     async def _run(self, name: str, action: str) -> Outcome:
-        lines = {"action": action, "nodename": name, **self._agent.options}
-        lines |= self._agent.nodes[name]
+        command = self._agent.command
+        lines = {"action": action, "nodename": name, **self._agent.options_of(name)}
+        if seconds_as_ms(lines, "delay"):
+            lines["delay"] = "0"
         text = "".join(f"{key}={value}\n" for key, value in lines.items())
-        return await run_bounded(self._agent.command, text.encode(), self._agent.deadline_ms / 1000)
+        try:
+            return await run_bounded(command, text.encode(), self._run_deadline_s(name))
+        except OSError as error:
+            return Outcome(None, f"{command} cannot be run: {error.strerror}")
 
 
-def _make_room(memory: dict[Life, Any]) -> None:
+def _make_room(memory: dict[Any, Any]) -> None:
     if len(memory) >= LIVES_MAX:
         del memory[next(iter(memory))]

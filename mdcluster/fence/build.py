@@ -10,23 +10,29 @@ from mdcluster.config.settings import Settings
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.bytime import RebootFence, WatchdogFence
 from mdcluster.fence.process import ProcessFence
-from mdcluster.fence.provider import FenceProvider
+from mdcluster.fence.provider import FenceProvider, Observer
 
 
-def providers(settings: Settings) -> list[FenceProvider]:
-    """Makes nothing, opens nothing."""
-    makers: dict[str, Callable[[], FenceProvider]] = {
+def providers(
+    settings: Settings, observer: Observer | None = None, reservation: FenceProvider | None = None
+) -> list[FenceProvider]:
+    """Makes nothing, opens nothing. reservation: only a running daemon can make that one."""
+    makers: dict[str, Callable[[], FenceProvider | None]] = {
+        "reservation": lambda: reservation,
         "reboot": lambda: RebootFence(settings.timing),
-        "agent": lambda: _agent(settings),
+        "agent": lambda: _agent(settings, observer),
         "watchdog": lambda: WatchdogFence(settings.timing),
         "process": lambda: ProcessFence(settings.paths.lock_dir),
     }
-    return [makers[name]() for name in settings.fence.providers(settings.driver.kind)]
+    made = (makers[name]() for name in settings.fence.providers(settings.driver.kind))
+    return [provider for provider in made if provider is not None]
 
 
-def _agent(settings: Settings) -> AgentFence:
+def _agent(settings: Settings, observer: Observer | None) -> AgentFence:
     assert settings.fence.agent is not None, "the settings were checked"
-    return AgentFence(settings.fence.agent, settle_ms(settings))
+    return AgentFence(
+        settings.fence.agent, lambda: settle_ms(settings), observer=observer, inspect=True
+    )
 
 
 def settle_ms(settings: Settings) -> int:
@@ -93,6 +99,7 @@ def described(settings: Settings) -> Iterator[str]:
     """How a silent node is fenced, step by step, for people."""
     timing, agent = settings.timing, settings.fence.agent
     texts = {
+        "reservation": "its key has been preempted on every member that it may use",
         "reboot": f"its host has booted again, {timing.landed_ms} ms ago",
         "watchdog": f"its watchdog has reset it: {timing.watchdog_fence_ms} ms of silence",
         "process": "its process has let go of its lock, on this machine",

@@ -55,7 +55,8 @@ def by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
     if silent_ms < fence_ms:
         return Waits(
             f"{fence_ms - silent_ms} ms more, until the watchdog of {ask.name} has reset it and "
-            f"nothing it sent can land ({fence_ms} ms without a request that was granted)"
+            f"its last writes have landed ({fence_ms} ms without an I/O lease)",
+            fence_ms - silent_ms,
         )
     return Confirmed(f"its watchdog has reset it: no request was granted for {silent_ms} ms")
 
@@ -68,6 +69,7 @@ def by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
     if since_ms < timing.landed_ms:
         return Waits(
             f"{ask.name} has booted again; {timing.landed_ms - since_ms} ms more, until nothing "
-            "that the former boot sent can land (device_timeout_ms)"
+            "that the former boot sent can land (device_timeout_ms)",
+            timing.landed_ms - since_ms,
         )
     return Confirmed(f"its host booted again {since_ms} ms ago")

@@ -5,12 +5,11 @@ from collections.abc import Sequence
 
 from mdcluster.core.effects import Fence
 from mdcluster.core.events import Fenced, FenceWaits
+from mdcluster.fence.bytime import WatchdogFence
 from mdcluster.fence.provider import Confirmed, FenceProvider
 
-MANUAL = (
-    "manual: once you know that node is off (power it off, or look), "
-    "say so with mdcadm --fence-ack NODE"
-)
+MANUAL = "manual: make sure that the node is powered off, then run mdcadm --fence-ack NODE"
+POLL_S = 0.25
 
 
 class FenceChain:
@@ -18,17 +17,33 @@ class FenceChain:
 
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
         self._providers = tuple(providers)
+        self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
     async def fence(self, ask: Fence) -> Fenced | FenceWaits:
-        waits = []
-        for provider in self._providers:
-            try:
-                async with asyncio.timeout(provider.deadline_s):
-                    said = await provider.fence(ask)
-            except TimeoutError:
-                waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
-                continue
-            if isinstance(said, Confirmed):
-                return Fenced(ask.life, f"{provider.name}: {said.how}", ask.heard_ms)
-            waits.append(f"{provider.name}: {said.why}")
-        return FenceWaits(ask.life, "; ".join([*waits, MANUAL]), ask.heard_ms)
+        """A provider that hangs (the BMC of a host without power) does not delay the watchdog."""
+        in_order = asyncio.create_task(_ask(self._providers, ask))
+        try:
+            while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:
+                if isinstance(said := await _ask(self._watchdogs, ask), Fenced):
+                    return said
+            return in_order.result()
+        finally:
+            if in_order.cancel():
+                await asyncio.wait([in_order])
+
+
+async def _ask(providers: Sequence[FenceProvider], ask: Fence) -> Fenced | FenceWaits:
+    waits, retries_ms = [], []
+    for provider in providers:
+        try:
+            async with asyncio.timeout(provider.deadline_s):
+                said = await provider.fence(ask)
+        except TimeoutError:
+            waits.append(f"{provider.name}: no answer within {provider.deadline_s:g} s")
+            continue
+        if isinstance(said, Confirmed):
+            return Fenced(ask.life, f"{provider.name}: {said.how}", ask.heard_ms)
+        waits.append(f"{provider.name}: {said.why}")
+        retries_ms.append(said.retry_ms)
+    retry_ms = min(filter(None, retries_ms), default=0)
+    return FenceWaits(ask.life, "; ".join([*waits, MANUAL]), ask.heard_ms, retry_ms)

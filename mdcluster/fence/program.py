@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import shutil
 import signal
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,6 +24,7 @@ class Outcome:
 
     code: int | None
     told: str
+    output: bytes = b""
 
 
 async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome:
@@ -37,7 +39,7 @@ async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome
     source, (output, sink) = _filled_pipe(given), os.pipe()
     try:
         process = await asyncio.create_subprocess_exec(
-            command,
+            *_at_normal_priority(command),
             stdin=source,
             stdout=sink,
             stderr=sink,
@@ -66,7 +68,17 @@ async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome
     code = process.returncode
     if code is None or code < 0:
         return Outcome(None, f"killed by signal {-(code or 0)}{reader.quoted()}")
-    return Outcome(code, f"exit code {code}{reader.quoted()}")
+    return Outcome(code, f"exit code {code}{reader.quoted()}", reader.data)
+
+
+def _at_normal_priority(command: Path) -> list[str | Path]:
+    """With the daemon's real-time priority a program would compete with its heartbeats.
+    (SCHED_RESET_ON_FORK would also demote the daemon's own threads.)"""
+    chrt = shutil.which("chrt", path=ENVIRONMENT["PATH"])
+    real_time = os.sched_getscheduler(0) in (os.SCHED_RR, os.SCHED_FIFO)
+    if chrt and real_time and os.access(command, os.X_OK):
+        return [chrt, "--other", "0", command]
+    return [command]
 
 
 def _filled_pipe(given: bytes) -> int:
@@ -100,7 +112,7 @@ class _Reader:
     def __init__(self, fd: int, kill: Callable[[], None]) -> None:
         self._fd = fd
         self._kill = kill
-        self._data = b""
+        self.data = b""
         self.flooded = False
         self._loop = asyncio.get_running_loop()
         os.set_blocking(fd, False)
@@ -108,11 +120,11 @@ class _Reader:
 
     def _on_readable(self) -> None:
         try:
-            data = os.read(self._fd, 4096)
+            data = os.read(self._fd, OUTPUT_MAX)
         except BlockingIOError:
             return
-        self._data += data
-        self.flooded = len(self._data) > OUTPUT_MAX
+        self.data += data
+        self.flooded = len(self.data) > OUTPUT_MAX
         if self.flooded:
             self._kill()
         if self.flooded or not data:
@@ -126,7 +138,7 @@ class _Reader:
 
     def quoted(self) -> str:
         """Its last line, printable and not too long."""
-        lines = self._data.decode("utf-8", "replace").split("\n")
+        lines = self.data.decode("utf-8", "replace").split("\n")
         text = next((line.strip() for line in reversed(lines) if line.strip()), "")
         shown = "".join(c if c.isprintable() else "?" for c in text[:TOLD_MAX])
         return f" ({shown})" if shown else ""

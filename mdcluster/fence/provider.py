@@ -4,10 +4,13 @@
 that is not certain says what it waits for; a timeout proves nobody dead.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
-from mdcluster.core.effects import Fence
+from mdcluster.core.effects import NEVER, Fence
+
+RESTART_MS = 15_000
+"""How long a daemon may take to be there again: a start takes seconds, and systemd waits before."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,9 +22,10 @@ class Confirmed:
 
 @dataclass(frozen=True, slots=True)
 class Waits:
-    """Not confirmed; `why`, and what would help."""
+    """Not confirmed; `why`, and what would help. retry_ms: when that changes, if known."""
 
     why: str
+    retry_ms: int = field(default=0, compare=False)
 
 
 class FenceProvider(Protocol):
@@ -36,3 +40,28 @@ class FenceProvider(Protocol):
 
     async def fence(self, ask: Fence) -> Confirmed | Waits:
         """Try once. Called again, by the core, for as long as it is not confirmed."""
+
+
+class Observer:
+    """Hears what providers do to a host."""
+
+    def started(self, ask: Fence, what: str) -> None:
+        """An action begins that cannot be taken back."""
+
+    def ran(self, name: str, provider: str, action: str, result: str) -> None:
+        """One command has ended."""
+
+
+def reprieve(ask: Fence, now_ms: int) -> Waits | None:
+    """Why no provider may act on this host now."""
+    if ask.succeeded_ms != NEVER:
+        return Waits(f"{ask.name} has restarted since, and is left alone")
+    left_ms = ask.heard_ms + RESTART_MS - now_ms
+    if ask.closed and left_ms > 0:
+        return Waits(
+            f"only the daemon of {ask.name} has exited: it may start for {left_ms} ms", left_ms
+        )
+    if ask.delay_ms:
+        text = f"{ask.name} has {ask.delay_ms} ms left to answer (timing.fence_delay_ms)"
+        return Waits(text, ask.delay_ms)
+    return None

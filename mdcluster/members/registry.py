@@ -8,7 +8,7 @@ at the hints, read-only, many at a time; a device that hangs delays a scan by on
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -65,6 +65,8 @@ class Registry:
         self._hints = {} if places is None else load_places(places)
         self._kept = dict(self._hints)
         self._scanned_at_ms: float | None = None
+        self.after_look: Callable[[Look], Awaitable[Look | None]] | None = None
+        """May amend a look, or return None to have the device read again."""
         self._turn = asyncio.Lock()
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
 
@@ -139,6 +141,12 @@ class Registry:
 
     async def look(self, path: str, *, probe: bool = True) -> Look:
         """Read one device. Raises nothing."""
+        seen = await self._read(path, probe)
+        if self.after_look is None:
+            return seen
+        return await self.after_look(seen) or await self._read(path, probe)
+
+    async def _read(self, path: str, probe: bool) -> Look:
         async with self._looking:
             try:
                 read = partial(look, path, probe=probe)

@@ -57,6 +57,7 @@ from mdcluster.core.events import (
     Held,
     MemberFailed,
     NoncesWritten,
+    Preempted,
     Prepared,
     Probed,
     Sampled,
@@ -65,12 +66,13 @@ from mdcluster.core.events import (
     SyncReached,
     SyncStopped,
 )
-from mdcluster.core.model import ArrayId, DeviceId, Doubt
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
 from mdcluster.md.driver import ArrayStatus, HungError, MdDriver
 from mdcluster.members import Members
 from mdcluster.members.slots import slot_offset_sectors
 from mdcluster.runtime.ports import Applier, Fencing
 from mdcluster.runtime.queues import Queues, Work
+from mdcluster.runtime.reserving import Reserving
 from mdcluster.runtime.standing import FORESEEN, StandingArrays, text_of
 from mdcluster.workers import AccessLateError
 
@@ -98,11 +100,13 @@ class Executor:
         broken: Callable[[BaseException], None],
         *,
         inherited: Iterable[ArrayId] = (),
+        reserving: Reserving | None = None,
     ) -> None:
         """inherited: arrays that the driver took over from an earlier process."""
         self._driver = driver
         self._members = members
         self._fencing = fencing
+        self._reserving = reserving
         self._feed = feed
         self._queues = Queues(broken)
         self._arrays = StandingArrays(driver, applier, self._queues.put)
@@ -121,7 +125,23 @@ class Executor:
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
     ) -> None:
         """Called by the driver (DriverEvents)."""
-        self._feed(MemberFailed(array, device, why, doubt))
+        failure = MemberFailed(array, device, why, doubt)
+
+        async def unless_preempted() -> None:
+            if not await self._is_preempted():
+                self._feed(failure)
+
+        if self._reserving is None:
+            self._feed(failure)
+        else:
+            self._queues.put(("failed", array, device), unless_preempted)
+
+    async def _is_preempted(self) -> bool:
+        """Tells the core if so."""
+        path = await self._reserving.lockout() if self._reserving else ""
+        if path:
+            self._feed(Preempted(path))
+        return bool(path)
 
     def start(self, effect: Effect) -> None:
         """Begin, or queue, one effect. `QueueFullError` if too much waits."""
@@ -169,7 +189,7 @@ class Executor:
             DropNonces: lambda e: self._queues.put(("nonces", e.op), partial(self._drop_nonces, e)),
             EraseSuperblock: lambda e: self._put_text(
                 ("erase", e.op),
-                lambda e: members.erase(e.array, e.device, e.path, e.force),
+                self._erase,
                 e,
                 lambda why: Erased(e.op, why),
             ),
@@ -240,6 +260,8 @@ class Executor:
         entry, problem = effect.entry, ""
         try:
             await self._arrays.apply(entry)
+            if self._reserving and isinstance(entry.state, ArrayState):
+                self._reserving.applied(entry.state)
         except FORESEEN as error:
             problem = text_of(error)
         self._feed(Applied(entry.key, entry.stamp, problem))
@@ -279,6 +301,10 @@ class Executor:
             if why:
                 return Prepared(effect.op, why, (), ())
         proved = await self._members.prepare(effect.claims, named=effect.named)
+        if self._reserving and not proved.problem:
+            found = [claim for claim in effect.claims if claim.device in dict(proved.found)]
+            if why := await self._reserving.register(found, running=self._runs(array)):
+                return Prepared(effect.op, why, (), ())
         return Prepared(effect.op, proved.problem, proved.found, proved.missing)
 
     async def _prepare_stop(self, effect: PrepareDevices) -> None:
@@ -289,7 +315,20 @@ class Executor:
     async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:
         entry = effect.entry
         written, failed = await self._members.write_superblocks(entry, effect.projected)
+        if failed and await self._is_preempted():
+            written, failed = (), ()
+        state = entry.state
+        if self._reserving and written and isinstance(state, ArrayState) and state.released:
+            done = (m.device for m in state.members if m.device not in dict(failed))
+            await self._reserving.clear(self._reserving.paths_of(done))
         return SuperblocksWritten(ArrayId(entry.key), entry.stamp, written, failed)
+
+    async def _erase(self, effect: EraseSuperblock) -> str:
+        paths = self._reserving.paths_of([effect.device]) if self._reserving else []
+        why = await self._members.erase(effect.array, effect.device, effect.path, effect.force)
+        if self._reserving and not why:
+            await self._reserving.clear(paths)
+        return why
 
     async def _write_nonces(self, effect: WriteNonces) -> NoncesWritten:
         problem, nonces = await self._members.write_nonces(

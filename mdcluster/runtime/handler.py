@@ -354,7 +354,8 @@ class Handler:
         # The writer may wait for a life that a node had before: only it knows.
         awaited = any(w.cause is Cause.FENCING and name in w.by for w in view.waiting)
         answers = any(node in view.up and node not in view.suspects for node in nodes)
-        if view.role == views.WRITER and answers and not awaited:
+        # The writer tells followers of every node that it waits for as a suspect.
+        if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
             raise RequestError(f"{name} is alive: it answers; stop it first")
         if view.writer is None and view.role != views.WRITER:
             raise RequestError("there is no writer that could go on with it; see --why")

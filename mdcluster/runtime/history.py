@@ -30,7 +30,7 @@ CLOSE_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
 _QUIET: Final = frozenset({"sync_moved", "committed"})
 """Kinds that come often; what a commit has changed is told as `changed`."""
-_REPEATED: Final = frozenset({"apply_failed", "refused", "waiting"})
+_REPEATED: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Kinds that are told again while the same goes on; kept once, if nothing else was told."""
 REMEMBERED: Final = 32
 _NAMES: Final = ("time", "on", "array", "array_uuid", "node", "by")

@@ -1,7 +1,9 @@
 """Real daemons fence each other by an agent; and one whose watchdog is of no use does not run."""
 
+import json
 import stat
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +13,7 @@ from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import NoArgs, Verb
 from tests.cluster.harness import LIMIT_S, Cluster, Daemon
 from tests.cluster.proof import ProofCluster
+from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
 
@@ -22,7 +25,7 @@ while IFS='=' read -r name value; do
         plug) pid=$(cat "$value") || exit 1 ;;
     esac
 done
-echo "$action $pid" >>"$0.log"
+if [ "$action" = off ] || [ -e "$0.log" ]; then echo "$action $pid" >>"$0.log"; fi
 [ -e "$0.broken" ] && { echo "no route to the power switch" >&2; exit 1; }
 state=$(sed 's/.*) //; s/ .*//' "/proc/$pid/stat" 2>/dev/null)
 case $action in
@@ -68,10 +71,8 @@ def test_a_frozen_node_is_switched_off(cluster: ProofCluster, agent: Path) -> No
     cluster.change(Verb.FAIL, "r", str(cluster.images / "m1"), other)
     assert "agent: fence_process has switched" in writer.until("node_fenced")["how"]
     victim.wait_end()
-    assert agent.with_name("fence_process.log").read_text().split("\n")[:2] == [
-        f"off {victim.pid}",
-        f"status {victim.pid}",
-    ]
+    runs = agent.with_name("fence_process.log").read_text().splitlines()
+    assert runs[0] == f"off {victim.pid}" and f"status {victim.pid}" in runs
     victim.start()
     cluster.until_running("r", "abc")
 
@@ -86,10 +87,31 @@ def test_a_node_that_answers_while_it_is_switched_off(cluster: ProofCluster, age
     victim.freeze()
     cluster.until(lambda: log.exists() and "fencing" in why(writer), "the agent is asked")
     victim.thaw()
-    cluster.until(lambda: "fencing" not in why(writer), "the node has answered")
+    cluster.until(lambda: "lease" in why(victim), "the node runs, without an I/O lease")
+    assert f"{victim.name} is kept out" in why(writer)
     slow.unlink()
     victim.wait_end()
     assert "agent: fence_process has switched" in writer.until("node_fenced")["how"]
+    history = mdcadm(writer, "--history").stdout
+    assert "fence_process is switching it off" in history and "exit code 0" in history
+
+
+def mdcadm(daemon, *words):
+    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}", *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+
+
+def test_the_harmless_test_requires_power_on(cluster: ProofCluster, tmp_path: Path) -> None:
+    nodes = "".join(f"nodes.{x}.status_file = '{tmp_path}/{x}.power'\n" for x in "ab")
+    config = tmp_path / "dummy.toml"
+    config.write_text(f"[fence.agent]\ncommand = '/usr/sbin/fence_dummy'\n{nodes}")
+    (tmp_path / "a.power").write_text("on")
+    done = mdcadm(cluster.writer(), "--test-fencing", "--json", f"--config={config}")
+    document = json.loads(done.stdout)
+    schemas.check("test-fencing", document)
+    found = {r["node"]: (r["power"], bool(r["problem"])) for r in document["results"]}
+    assert found == {"a": ("on", False), "b": ("off", True), "c": ("unknown", True)}
+    assert done.returncode == 1
 
 
 def why(daemon: Daemon) -> str:

@@ -290,6 +290,10 @@ class Host(Md):
                 waits.append("agent: the fence delay is running")
             elif effect.closed and self.world.now_ms < heard_ms + RESTART_MS:
                 waits.append("agent: its daemon may be restarted")
+            elif run_ms := self.world.agent_run_ms.pop(effect.name, 0):
+                self.event(ev.FenceStarted(life, "the agent runs"))
+                self._later(lambda: self._fence(effect), run_ms)
+                return
             elif self.world.switch_off(effect.name):
                 self.event(ev.Fenced(life, "agent", heard_ms))
                 return

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from mdcluster.core import model as m
-from mdcluster.core.events import FenceAcked, Fenced, MemberFailed, TimingChanged
+from mdcluster.core.events import FenceAcked, Fenced, MemberFailed, Preempted, TimingChanged
 from mdcluster.core.joint_timing import values_of
 from mdcluster.core.timing import Timing
 from tests.scenarios.hosts import Host, life_of
@@ -216,9 +216,14 @@ class Nature:
                     f"{name}: level {level}, stops after {t.lease_usable_ms}, waits {t.sticky_ms}"
                 )
 
-    def do_agent(self, name: str, what: str) -> None:
+    def do_agent(self, name: str, what: str, run_ms: str = "0") -> None:
         """agent c works (or fails): there is a fence agent that can switch host c off."""
         self.world.agent_works[name] = what == "works"
+        self.world.agent_run_ms[name] = int(run_ms)
+
+    def do_preempted(self, name: str, disk: str) -> None:
+        """preempted c d1: host c finds that a reservation locks it out."""
+        self._live(name).event(Preempted(disk))
 
     def do_vouch(self, at: str, name: str) -> None:
         """vouch b a: at node b an administrator vouches that a is dead."""

@@ -95,6 +95,7 @@ class World:
         self.timing = short()
         self.differing: dict[ArrayId, set[int]] = {}  # chunks, and no bit says so
         self.fence_works: set[Life] = set()
+        self.agent_run_ms: dict[str, int] = {}  # how long its next run takes
         self.agent_works: dict[str, bool] = {}  # by name of the host; none: there is no agent
         self.cuts: set[tuple[str, str]] = set()
         self.catch: list[tuple[str, str, str]] = []  # kind, from, to ('*': any)

@@ -27,7 +27,7 @@ _FORMATTED: Final = {"detail", "examine", "examine-bitmap", "examine-badblocks",
 _ON_DEVICES: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
 """Actions of misc mode on members."""
 _REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
-    *("cluster", "mdstat", "why", "check-timing", "events", "watch", "history"),
+    *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
 }
 ON_ARRAYS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite"),
@@ -111,7 +111,7 @@ def _check_misc(command: Command) -> None:
 def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
         ("test", ("detail",)),
-        ("config", ("check-timing", "examine", "detail")),
+        ("config", ("check-timing", "test-fencing", "examine", "detail")),
         ("metadata", _ON_DEVICES),
         ("name", ("adopt", "update-subarray")),
         ("sparc2.2", ("examine",)),

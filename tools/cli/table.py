@@ -107,6 +107,9 @@ _OWN_REPORTS: Final = (
            forces=Mode.MISC, standing=_OWN,
            why="as the local node has seen it, and who asked for it"),
     Option("kinds", "only these kinds of events", "KIND,...", modes=_MISC, standing=_OWN),
+    Option("test-fencing", "check that the fence agent sees every running node",
+           kind=Kind.LONE, forces=Mode.MISC, standing=_OWN,
+           why="it only asks for the power status; exit code 1 if a node could not be fenced"),
     Option("check-timing", "print the proof that the timings are safe", kind=Kind.LONE,
            forces=Mode.MISC, standing=_OWN),
 )

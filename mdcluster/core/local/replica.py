@@ -327,6 +327,15 @@ class Replica:
         good = member is not None and member.state is not MemberState.FAULTY
         return good or device in self._held_by.get(array, set()) or array in self._unsure
 
+    def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
+        """Failed members whose failure some node may not have applied."""
+        array = state.uuid
+        held = set(self._held_by.get(array, ()))
+        witnessed = array in self.running and array not in self._starting | self._unsure
+        if witnessed or self.released.get(array, ZERO) >= self._ledger.stamp(array):
+            return held
+        return held | set(_failed(state))
+
     def on_release(self, msg: Release) -> None:
         if msg.stamp > self._release_to.get(msg.key, ZERO):
             self._release_to[msg.key] = msg.stamp

@@ -41,6 +41,12 @@ def kernel_version() -> tuple[int, int]:
     return int(major), int("".join(takewhile(str.isdecimal, minor)) or 0)
 
 
+TESTED_KERNELS: Final = ((6, 1), (6, 12), (7, 3))
+OLD_MD: Final = (6, 1)
+"""The only series known to lack md's changes of 6.7 to 6.9. Vendors backport them, so every other
+older kernel gets the work-arounds for both behaviours."""
+
+
 @dataclass(eq=False, slots=True)
 class Attached:
     """A member that the kernel has. good: in sync by a commit; md may see that earlier."""
@@ -104,6 +110,8 @@ class KernelState:
         not have until a sync is complete (raid1.c and raid10.c, fullsync)."""
         self.grown = False  # and not resynced here: see `OwnSlot.resize`
         self.answering = threading.Lock()
+        self._frozen = False  # by this driver; anybody can undo it in sysfs
+        self._thawing = threading.Lock()
         self._suspending = threading.Lock()
         self._counting = threading.Lock()
         self._wholes = 0  # how many want all writes held

@@ -167,7 +167,7 @@ async def test_a_host_without_options_of_its_own_is_not_touched(
 
 
 async def test_a_host_that_booted_again_is_not_touched(script: Script, tmp_path: Path) -> None:
-    assert "lives another life" in await why(fence(script(OFF)), ask(succeeded_ms=3))
+    assert "has restarted" in await why(fence(script(OFF)), ask(succeeded_ms=3))
     assert ran(tmp_path) == []
 
 

@@ -266,7 +266,8 @@ FORMER_LIFE = Wait(kit.ARRAY, Cause.FENCING, "n1: no fence provider confirms it"
         ({"waiting": (FORMER_LIFE,)}, ""),
         ({"suspects": frozenset(kit.NODES[1:])}, ""),
         ({"role": "voter", "writer": None}, "there is no writer"),
-        ({"role": "voter"}, ""),  # the writer knows
+        ({"role": "voter", "writer": kit.NODES[1]}, "n1 is alive"),
+        ({"role": "voter", "suspects": frozenset(kit.NODES[1:])}, ""),
     ],
 )
 async def test_nobody_vouches_in_vain_for_the_death_of_a_node(

@@ -1,0 +1,55 @@
+"""Which members the writer reserves, and on which of them a node must be preempted."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from mdcluster.core.model import ArrayState, DeviceId, Life
+
+if TYPE_CHECKING:
+    from mdcluster.core.node import Node
+
+
+@dataclass(frozen=True, slots=True)
+class Targets:
+    """required: the node may be using them. optional: it may have registered for a join that is
+    not committed. obstacle: why nothing may be reserved now."""
+
+    required: tuple[DeviceId, ...] = ()
+    optional: tuple[DeviceId, ...] = ()
+    obstacle: str = ""
+
+
+def to_reserve(node: "Node") -> list[DeviceId]:
+    if _obstacle(node, frozenset()):
+        return []
+    return [m.device for state in _states(node) if state.running for m in state.writable]
+
+
+def to_preempt(node: "Node", life: Life) -> Targets:
+    required, others = set[DeviceId](), set[DeviceId]()
+    for state in _states(node):
+        if life in state.running:
+            # A node that has missed a member's failure still writes to that member.
+            required |= {m.device for m in state.writable} | node.replica.possibly_in_use(state)
+        elif state.running:
+            others |= {m.device for m in state.writable}
+    obstacle = _obstacle(node, frozenset(node.membership.fencing))
+    return Targets(tuple(sorted(required)), tuple(sorted(others - required)), obstacle)
+
+
+def _states(node: "Node") -> list[ArrayState]:
+    stored = (entry.state for entry in node.ledger.entries.values())
+    return [*(s for s in stored if isinstance(s, ArrayState)), *node.replica.states.values()]
+
+
+def _obstacle(node: "Node", exempt: frozenset[Life]) -> str:
+    """A reservation would cut off every healthy node that has not registered."""
+    membership = node.membership
+    if not (node.election.is_writer and node.election.has_lease):
+        return "this node is not the writer"
+    lives = membership.listed() | {membership.lives[peer] for peer in membership.up}
+    for life in sorted(lives - exempt - {node.me, *membership.fenced}):
+        report = membership.reports.get(life)
+        if report is None or not report.registers:
+            return f"{node.env.name_of(life.node)} has not confirmed that it uses reservations"
+    return ""

@@ -1,0 +1,67 @@
+"""Faults of a fencing set-up that would otherwise show only when a host dies. Blocking."""
+
+import asyncio
+import re
+import stat
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from os.path import realpath
+from pathlib import Path
+
+from mdcluster.blockdev import command_timeout_ms
+from mdcluster.config.fencing import Agent
+from mdcluster.config.settings import Settings
+from mdcluster.fence.metadata import Metadata, read_metadata
+from mdcluster.fence.pr import Lun, ReservationError
+from mdcluster.fence.registrations import listed_devices
+
+SECRET = re.compile(r"(passw(or)?d|secret([_-]key)?|token|api[_-]?key|community|hexadecimal_kg)$")
+
+
+def metadata_of(agent: Agent | None) -> Metadata:
+    found = asyncio.run(read_metadata(agent.command)) if agent is not None else None
+    return found or Metadata()
+
+
+def agent_warnings(agent: Agent, metadata: Metadata, settings_file: Path | None) -> Iterator[str]:
+    if refusal := metadata.refusal(agent):
+        yield f"[fence.agent] {refusal}"
+    own_ms = max((metadata.timeouts_ms(agent, node) for node in agent.nodes), default=0)
+    if "power_timeout" in metadata.defaults and 0 < agent.deadline_ms <= own_ms:
+        yield (
+            f"[fence.agent] deadline_ms = {agent.deadline_ms} kills {agent.command.name} before "
+            f"its own timeouts end ({own_ms} ms): remove deadline_ms, or lower power_timeout"
+        )
+    names = {name for options in (agent.options, *agent.nodes.values()) for name in options}
+    secrets = sorted(filter(SECRET.search, names))
+    with suppress(OSError):
+        if secrets and settings_file and settings_file.stat().st_mode & stat.S_IROTH:
+            yield (
+                f"{settings_file} is world-readable and holds the fence agent's {secrets[0]}: "
+                f"chmod 600 {settings_file}"
+            )
+
+
+def timeout_warnings(settings: Settings, members: Collection[str]) -> Iterator[str]:
+    timeout_ms, path = max(((command_timeout_ms(path), path) for path in members), default=(0, ""))
+    if timeout_ms > settings.timing.device_timeout_ms:
+        yield (
+            f"{path} has a command timeout of {timeout_ms} ms, so a fenced host's write may land "
+            f"after device_timeout_ms ({settings.timing.device_timeout_ms}): set [timing] "
+            f"device_timeout_ms = {timeout_ms} or more"
+        )
+
+
+def reservation_warnings(patterns: Collection[str], members: Collection[str]) -> Iterator[str]:
+    for pattern in patterns:
+        if not listed_devices([pattern]):
+            yield f"[fence] reservations: no device matches {pattern}"
+    listed = listed_devices(patterns)
+    for path in listed.values():
+        try:
+            Lun(path).check_support()
+        except ReservationError as error:
+            yield f"[fence] reservations: {error}"
+    for path in members:
+        if patterns and realpath(path) not in listed:
+            yield f"[fence] reservations does not list the member {path}, so it cannot fence"

@@ -1,0 +1,91 @@
+"""Checks that the fence agent reports running nodes as on.
+
+An agent that says "off" of a running node (wrong plug, missing state) would confirm a fence
+without doing anything. It is not believed for that node until it says "on".
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
+
+from mdcluster.core.effects import Fence
+from mdcluster.fence.program import Outcome
+
+log = logging.getLogger(__name__)
+
+STATUS_ON = 0
+STATUS_OFF = 2
+POLL_S = 1.0
+RECHECK_MS = 30_000
+"""Longer than a host without power can appear connected."""
+RETRY_MS = 600_000
+
+
+@dataclass(frozen=True, slots=True)
+class _Result:
+    code: int | None
+    at_ms: int
+    term: int
+    proven_wrong: bool = False
+
+
+class AgentMonitor:
+    """connected: the names of the peers that are up. term: this node's election term."""
+
+    def __init__(
+        self,
+        status: Callable[[str], Awaitable[Outcome]],
+        connected: Callable[[], Collection[str]],
+        term: Callable[[], int],
+        clock_ms: Callable[[], int],
+    ) -> None:
+        self._status = status
+        self._connected = connected
+        self._term = term
+        self._clock_ms = clock_ms
+        self._results: dict[str, _Result] = {}
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(POLL_S)
+            await self.check()
+
+    async def check(self) -> None:
+        """One node after the other: power switches accept few sessions."""
+        for name in sorted(self._connected()):
+            last = self._results.get(name)
+            if name in self._connected() and (last is None or self._is_due(last)):
+                await self._check(name, last)
+
+    def _is_due(self, last: _Result) -> bool:
+        age_ms = self._clock_ms() - last.at_ms
+        if last.code == STATUS_OFF and not last.proven_wrong:
+            return age_ms >= RECHECK_MS or last.term != self._term()
+        return last.code != STATUS_ON and age_ms >= RETRY_MS
+
+    async def _check(self, name: str, last: _Result | None) -> None:
+        status = await self._status(name)
+        now_ms = self._clock_ms()
+        wrong = False
+        if status.code != STATUS_ON:
+            log.warning(
+                "the fence agent does not report the running node %s as on: %s; check "
+                "[fence.agent.nodes.%s] with mdcadm --test-fencing",
+                *(name, status.told, name),
+            )
+            if last is not None:
+                twice = last.code == status.code == STATUS_OFF
+                wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_MS)
+        self._results[name] = _Result(status.code, now_ms, self._term(), wrong)
+
+    def distrusts(self, ask: Fence) -> bool:
+        last = self._results.get(ask.name)
+        if last is None:
+            return False
+        # In a later term, heard_ms may be the time of the election rather than of a message.
+        heard_since = last.term == self._term() and ask.heard_ms > last.at_ms
+        return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
+
+    def forget(self, name: str) -> None:
+        self._results.pop(name, None)

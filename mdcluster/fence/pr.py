@@ -1,0 +1,127 @@
+"""Persistent reservations on one block device, by the ioctls of <linux/pr.h>. Blocking.
+
+The reservation type is Exclusive Access, All Registrants: only registered hosts can read or
+write, and the reservation lasts as long as any of them is registered.
+"""
+
+import errno
+import fcntl
+import hashlib
+import mmap
+import os
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from mdcluster import blockdev
+from mdcluster.core.model import NodeId
+from mdcluster.errors import MdclusterError
+
+IOC_PR_REGISTER = 0x401870C8
+IOC_PR_RESERVE = 0x401070C9
+IOC_PR_PREEMPT_ABORT = 0x401870CC
+IOC_PR_CLEAR = 0x401070CD
+EXCLUSIVE_ACCESS_ALL_REGS = 6
+ONE_KEY = struct.Struct("=QII")
+TWO_KEYS = struct.Struct("=QQII")
+CONFLICT = (0x18, 0x110018, 0x83, 0x4083)
+"""Linux 6.2 unified these into the first; before, SCSI and NVMe returned their own status."""
+ATTEMPTS = 4
+"""A pending unit attention fails one command."""
+UNSUPPORTED = "it does not support persistent reservations"
+
+
+class ReservationError(MdclusterError):
+    """A reservation command failed for another reason than a conflict."""
+
+
+def key_of(node: NodeId) -> int:
+    """The same in every boot, so that no forgotten key can give the host access. Never 0."""
+    return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
+
+
+class Lun:
+    """Commands return False on a reservation conflict, and raise ReservationError otherwise."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    @property
+    def instance(self) -> str:
+        """Differs for a device that has taken over the number of a removed one."""
+        device = blockdev.sysfs_dir(self.path)
+        return f"{device.name}-{blockdev.attribute(device, 'diskseq')}" if device else ""
+
+    def register(self, old_key: int, key: int) -> bool:
+        return self._command(IOC_PR_REGISTER, TWO_KEYS.pack(old_key, key, 0, 0))
+
+    def reserve(self, key: int) -> bool:
+        """True also if the reservation exists already and this key is registered."""
+        return self._command(IOC_PR_RESERVE, ONE_KEY.pack(key, EXCLUSIVE_ACCESS_ALL_REGS, 0))
+
+    def preempt(self, key: int, victim: int) -> bool:
+        """Returns when the victim's commands are aborted. False: either key is not registered."""
+        argument = TWO_KEYS.pack(key, victim, EXCLUSIVE_ACCESS_ALL_REGS, 0)
+        return self._command(IOC_PR_PREEMPT_ABORT, argument)
+
+    def clear(self, key: int) -> bool:
+        return self._command(IOC_PR_CLEAR, ONE_KEY.pack(key, 0, 0))
+
+    def check_support(self) -> None:
+        """Changes nothing: a key that nobody has registered can only meet a conflict."""
+        self.reserve(key_of(NodeId("probe")))
+
+    def is_locked(self) -> bool:
+        """Whether a reservation keeps this host from reading."""
+        with self._open(os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
+            try:
+                os.preadv(fd, [block], 0)
+            except OSError as error:
+                if error.errno == errno.EBADE:
+                    return True
+                raise
+        return False
+
+    def reread_cache_mode(self) -> None:
+        """The reservation also blocks MODE SENSE. A host that attached the disk while locked out
+        has assumed that there is no write cache, and would never flush it."""
+        device = blockdev.sysfs_dir(self.path)
+        if device is None:
+            return
+        for disk in blockdev.disks_below(device):
+            if blockdev.attribute(disk, "queue/write_cache") != "write back":
+                try:
+                    for rescan in disk.glob("device/rescan"):
+                        rescan.write_text("1")
+                except OSError as error:
+                    raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
+            modes = [blockdev.attribute(one, "queue/write_cache") for one in (disk, device)]
+            if modes == ["write back", "write through"]:
+                raise ReservationError(
+                    f"{self.path} would not flush the write cache of {disk.name}; reload its "
+                    "table (multipath -r)"
+                )
+
+    def _command(self, request: int, argument: bytes) -> bool:
+        device = blockdev.sysfs_dir(self.path)
+        if device is not None and blockdev.attribute(device, "partition"):
+            raise ReservationError(f"{self.path}: a partition cannot be reserved; use whole disks")
+        with self._open() as fd:
+            for _ in range(ATTEMPTS):
+                status: int = fcntl.ioctl(fd, request, bytearray(argument))
+                if status == 0 or status in CONFLICT:
+                    return status == 0
+        raise ReservationError(f"{self.path}: status {status:#x}: unreachable, or {UNSUPPORTED}")
+
+    @contextmanager
+    def _open(self, flags: int = 0) -> Iterator[int]:
+        try:
+            fd = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | flags)
+            try:
+                yield fd
+            finally:
+                os.close(fd)
+        except OSError as error:
+            unsupported = error.errno in (errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+            why = UNSUPPORTED if unsupported else error.strerror
+            raise ReservationError(f"{self.path}: {why}") from None

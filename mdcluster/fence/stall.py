@@ -1,0 +1,121 @@
+"""How long a dead node can stall the survivors' writes, and how long cluster stacks tolerate."""
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.config.settings import Settings
+from mdcluster.fence.build import settle_ms
+from mdcluster.fence.metadata import Metadata, seconds_as_ms
+from mdcluster.fence.provider import RESTART_MS
+
+TAKEOVER_MS = 2_000
+"""Allowance from the confirmed fence to the release of the suspended range."""
+O2CB_BEAT_MS = 2_000
+O2CB_THRESHOLD = 31
+"""o2cb resets a host threshold - 1 beats after its last complete heartbeat, and the stalled one
+starts a beat after that (fs/ocfs2/cluster/heartbeat.h)."""
+SANLOCK_IO_TIMEOUT_S = 10
+SANLOCK_STALL_MS = 6_000
+"""Per second of io_timeout: a lease fails after 8 timeouts and is renewed every 2."""
+
+
+def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
+    """By provider, if it succeeds at the first attempt.
+
+    The worst case: the writer dies, the first election fails, and its connection was closed as if
+    only the daemon had exited. A host that reboots just before it would be fenced is left alone,
+    and costs landed_ms.
+    """
+    timing, agent = settings.timing, settings.fence.agent
+    start_ms = max(RESTART_MS, timing.fence_delay_ms, timing.evict_ms)
+    reboot_ms = timing.landed_ms if settings.driver.kind == "kernel" else 0
+    found = {}
+    if settings.fence.reservations:
+        found["reservation"] = start_ms + max(timing.probe_deadline_ms, reboot_ms)
+    if agent is not None and agent.nodes and not metadata.refusal(agent):
+        found["agent"] = start_ms + max(
+            seconds_as_ms(agent.options_of(node), "delay")
+            + max(metadata.deadline_ms(agent, node) + settle_ms(settings), reboot_ms)
+            for node in agent.nodes
+        )
+    if timing.watchdog_fence_ms is not None:
+        found["watchdog"] = timing.watchdog_fence_ms
+    elections_ms = 2 * (2 * timing.election_max_ms - timing.election_min_ms)
+    return {name: elections_ms + ms + TAKEOVER_MS for name, ms in found.items()}
+
+
+def longest_stall_ms(settings: Settings, metadata: Metadata) -> int | None:
+    """None: until an administrator acts. A watchdog cannot fail, so it bounds all the others."""
+    found = stalls_ms(settings, metadata)
+    return found.get("watchdog", max(found.values(), default=None))
+
+
+def describe_stall(stall_ms: int | None) -> str:
+    span = "unlimited without fencing" if stall_ms is None else f"{stall_ms} ms"
+    return f"Longest write stall after the death of a host: {span}."
+
+
+def o2cb_threshold_for(stall_ms: int) -> int:
+    return -(-stall_ms // O2CB_BEAT_MS) + 2
+
+
+def stall_warnings(stall_ms: int | None, limit_ms: int | None, root: Path) -> Iterator[str]:
+    """limit_ms: fence.stall_limit_ms. Without it and without a stack found below `root`, the
+    defaults of both stacks apply: they are usually set up after the array."""
+    threshold, io_timeout_s = _o2cb_threshold(root), _sanlock_io_timeout_s(root)
+    in_use = bool(threshold or io_timeout_s or limit_ms)
+    if stall_ms is None:
+        if in_use:
+            yield (
+                "no fencing is configured: a dead host can stall writes until o2cb or sanlock "
+                "resets the survivors; set up [fence] reservations, an agent or a watchdog"
+            )
+        return
+    stall = f"a dead host can stall writes for {stall_ms / 1000:.0f} s"
+    otherwise = ""
+    if not in_use:
+        threshold, io_timeout_s = O2CB_THRESHOLD, SANLOCK_IO_TIMEOUT_S
+        otherwise = f" (if you do not use it, set [fence] stall_limit_ms = {stall_ms})"
+    if threshold and threshold < (needed := o2cb_threshold_for(stall_ms)):
+        yield (
+            f"{stall}, and OCFS2's o2cb resets the survivors after "
+            f"{(threshold - 2) * O2CB_BEAT_MS // 1000} s: set O2CB_HEARTBEAT_THRESHOLD={needed} "
+            f"or more on all nodes{otherwise}"
+        )
+    if limit_ms is not None:  # it replaces sanlock.conf: lockspaces can have their own timeouts
+        if stall_ms > limit_ms:
+            yield (
+                f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "
+                "timing.watchdog_ms or fence.agent.deadline_ms, or use [fence] reservations"
+            )
+    elif io_timeout_s and stall_ms > io_timeout_s * SANLOCK_STALL_MS:
+        yield (
+            f"{stall}, and sanlock gives up its leases after "
+            f"{io_timeout_s * SANLOCK_STALL_MS // 1000} s: set its io_timeout to "
+            f"{-(-stall_ms // SANLOCK_STALL_MS)} or more{otherwise}"
+        )
+
+
+def _o2cb_threshold(root: Path) -> int | None:
+    running = _number(root, "sys/kernel/config/cluster/*/heartbeat/dead_threshold", "")
+    if running or not any(root.glob("etc/ocfs2/cluster.conf")):
+        return running
+    files = ("etc/default/o2cb", "etc/sysconfig/o2cb")
+    values = (_number(root, file, "O2CB_HEARTBEAT_THRESHOLD=") for file in files)
+    return next(filter(None, values), O2CB_THRESHOLD)
+
+
+def _sanlock_io_timeout_s(root: Path) -> int | None:
+    configured = _number(root, "etc/sanlock/sanlock.conf", r"io_timeout\s*=\s*")
+    return configured or (SANLOCK_IO_TIMEOUT_S if any(root.glob("run/sanlock")) else None)
+
+
+def _number(root: Path, files: str, key: str) -> int | None:
+    with suppress(OSError):
+        for path in root.glob(files):
+            text = path.read_text(errors="replace")
+            if found := re.findall(rf"""(?m)^\s*{key}["']?([0-9]{{1,9}})""", text):
+                return int(found[-1])
+    return None

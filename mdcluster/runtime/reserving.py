@@ -1,0 +1,75 @@
+"""Keeps persistent reservations in step with the members of the cluster's arrays."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+
+from mdcluster.core.model import ArrayState, Claim, DeviceId
+from mdcluster.errors import MdclusterError
+from mdcluster.fence.registrations import Registrations
+from mdcluster.members.look import Look
+from mdcluster.members.registry import Registry
+
+log = logging.getLogger(__name__)
+
+POLL_S = 1.0
+
+
+class Reserving:
+    """The executor's and the registry's hooks. Devices that are not listed are left alone."""
+
+    def __init__(self, registrations: Registrations, registry: Registry) -> None:
+        self._registrations = registrations
+        self._registry = registry
+        self.lockout = registrations.lockout
+        registry.after_look = self._after_look
+
+    async def _after_look(self, seen: Look) -> Look | None:
+        """A reserved member cannot even be identified before this host has registered."""
+        if not self._registrations.covers(seen.path):
+            return seen
+        member = seen.superblock is not None and seen.superblock.guarded
+        locked = seen.superblock is None and await self._registrations.is_locked(seen.path)
+        try:
+            if member or locked:
+                await self._registrations.register(seen.path, verify=locked)
+        except MdclusterError as error:
+            return replace(seen, problem=str(error)) if locked else seen
+        return None if locked else seen
+
+    async def register(self, claims: Sequence[Claim], *, running: bool) -> str:
+        """Before this node says that it can use these devices: empty, or why it cannot."""
+        try:
+            for claim in claims:
+                for path in self.paths_of([claim.device]):
+                    verify = bool(claim.nonce) or not running
+                    await self._registrations.register(path, verify=verify)
+        except MdclusterError as error:
+            return str(error)
+        return ""
+
+    async def keep_reserved(self, wanted: Callable[[], Iterable[DeviceId]]) -> None:
+        """Until cancelled."""
+        warned: dict[str, str] = {}
+        while True:
+            await asyncio.sleep(POLL_S)
+            paths = {self._registry.path_of(device) or "" for device in wanted()}
+            for path in sorted(paths - {"", *self._registrations.reserved_ms}):
+                try:
+                    await self._registrations.reserve(path)
+                except MdclusterError as error:
+                    if warned.get(path) != str(error):
+                        warned[path] = str(error)
+                        log.warning("reservations cannot fence: %s", error)
+
+    async def clear(self, paths: Iterable[str]) -> None:
+        await asyncio.gather(*map(self._registrations.clear, paths))
+
+    def applied(self, state: ArrayState) -> None:
+        for path in self.paths_of(m.device for m in state.members if state.released):
+            self._registrations.forget(path)
+
+    def paths_of(self, devices: Iterable[DeviceId]) -> list[str]:
+        paths = map(self._registry.path_of, devices)
+        return [path for path in paths if path and self._registrations.covers(path)]

@@ -1,0 +1,125 @@
+"""Debian's fence agents: their metadata, and fence_dummy on a status file of the test."""
+
+import asyncio
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mdcluster.config.fencing import Agent
+from mdcluster.core.events import Fenced
+from mdcluster.core.timing import Timing
+from mdcluster.fence import monitor, program
+from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.bytime import WatchdogFence
+from mdcluster.fence.chain import FenceChain
+from mdcluster.fence.metadata import read_metadata
+from mdcluster.fence.provider import Confirmed, Observer
+from tests.unit.fence.test_agent import Clock, ask, why
+from tests.unit.md.port_suite import until
+
+DUMMY = Path("/usr/sbin/fence_dummy")
+
+
+class Recorder(Observer):
+    def __init__(self):
+        self.seen = []
+
+    def started(self, ask, what):
+        self.seen.append("started")
+
+    def ran(self, name, provider, action, result):
+        self.seen.append(action)
+
+
+@pytest.fixture
+def power(tmp_path):
+    (tmp_path / "power").write_text("on")
+    return tmp_path / "power"
+
+
+def dummy(power, **options):
+    return Agent(DUMMY, options, {"c": {"status_file": str(power)}})
+
+
+@pytest.mark.parametrize(
+    ("name", "action", "refusal"),
+    [
+        ("fence_scsi", "off", "needs unfencing"),
+        ("fence_mpath", "off", "needs unfencing"),
+        ("fence_brocade", "reboot", "still running"),
+    ],
+)
+async def test_agents_that_would_confirm_falsely_are_refused(tmp_path, name, action, refusal):
+    only_metadata = tmp_path / name
+    only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
+    only_metadata.chmod(0o755)
+    fence = AgentFence(Agent(only_metadata, {}, {"c": {}}, action=action), 0, inspect=True)
+    await fence.metadata()
+    assert refusal in await why(fence)
+
+
+async def test_the_deadline_outlasts_the_agents_own_timeouts(power):
+    metadata = await read_metadata(DUMMY)
+    assert metadata.defaults["power_timeout"] == "20"
+    assert metadata.deadline_ms(dummy(power), "c") == 38_000
+    assert metadata.deadline_ms(dummy(power, power_timeout="150"), "c") == 168_000
+
+
+async def test_a_node_that_returns_within_the_delay_is_spared(power):
+    clock, recorder = Clock(), Recorder()
+    fence = AgentFence(dummy(power, delay="400"), 0, clock, observer=recorder)
+    assert "400000 ms left" in await why(fence)
+    clock.now_ms += 400_000
+    silent_again = replace(ask(), heard_ms=clock.now_ms)
+    assert "400000 ms left" in await why(fence, silent_again)
+    assert (power.read_text(), recorder.seen) == ("on", [])
+    clock.now_ms += 400_000
+    assert isinstance(await fence.fence(silent_again), Confirmed)
+    assert (power.read_text(), recorder.seen) == ("off", ["started", "off", "status"])
+
+
+async def test_reboot_is_off_then_on(power):
+    recorder = Recorder()
+    fence = AgentFence(replace(dummy(power), action="reboot"), 0, observer=recorder)
+    assert isinstance(await fence.fence(ask()), Confirmed)
+    await until(lambda: "on" in recorder.seen)
+    assert (power.read_text(), recorder.seen) == ("on", ["started", "off", "status", "on"])
+
+
+async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(power, caplog, monkeypatch):
+    monkeypatch.setattr(monitor, "POLL_S", 0.01)
+    power.unlink()
+    clock = Clock()
+    fence = AgentFence(dummy(power), 0, clock)
+    monitoring = asyncio.create_task(fence.monitor(lambda: {"c"}, lambda: 1))
+    await until(lambda: "running node c" in caplog.text)
+    monitoring.cancel()
+    clock.now_ms += 1000
+    silent = replace(ask(), heard_ms=clock.now_ms)
+    assert "not trusted" in await why(fence, silent)
+    power.write_text("on")
+    clock.now_ms += 2000
+    assert "about to run" in await why(fence, silent)
+    assert isinstance(await fence.fence(silent), Confirmed)
+
+
+async def test_a_hanging_agent_does_not_delay_the_watchdog(tmp_path):
+    hangs = tmp_path / "fence_hangs"
+    hangs.write_text("#!/bin/sh\nexec sleep 600\n")
+    hangs.chmod(0o755)
+    agent = AgentFence(Agent(hangs, {}, {"c": {}}, deadline_ms=600_000), 0)
+    chain = FenceChain([agent, WatchdogFence(Timing(watchdog_ms=10_000), Clock())])
+    assert isinstance(await asyncio.wait_for(chain.fence(ask()), 30), Fenced)
+
+
+async def test_agents_do_not_inherit_the_scheduling_policy(monkeypatch):
+    """SCHED_BATCH stands in for SCHED_RR, which needs privileges."""
+    monkeypatch.setattr(os, "SCHED_RR", os.SCHED_BATCH)
+    os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+    try:
+        outcome = await program.run_bounded(Path("/bin/sh"), b"chrt -p $$", 30)
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+    assert b"SCHED_OTHER" in outcome.output
