@@ -155,7 +155,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: P
     print("\n".join([f"this node: {me.name}", "nodes:", *_node_rows(file)]))
     print("\n".join([*proof(settings.timing), *described(settings)]))
     warnings, errors = asyncio.run(_addresses(file, me))
-    warnings += plain_text_warnings(file)
+    warnings += (*file.warnings, *plain_text_warnings(file))
     warnings += group_warnings(settings.control.read_group)
     try:
         watchdog_of(settings.fence.watchdog, settings.timing)
