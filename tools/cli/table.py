@@ -65,7 +65,8 @@ _REPORTS: Final = (
            standing=_CLUSTER, why="of a stopped array too, with exit code 0; 2 with --test"),
     Option("examine", "print the superblock on a member", kind=Kind.ACTION, forces=Mode.MISC,
            letter="E", standing=_DIFFERS,
-           why="control characters in names are escaped; metadata other than 1.2 is printed by "
+           why="a partition table is not printed; "
+           "control characters in names are escaped; metadata other than 1.2 is printed by "
            "mdadm, which must be installed"),
     Option("examine-bitmap", "print the bitmaps on a member", kind=Kind.ACTION, forces=Mode.MISC,
            letter="X", standing=_DIFFERS,
