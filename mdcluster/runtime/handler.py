@@ -536,7 +536,8 @@ class Handler:
             return None
         view = self._view()
         with suppress(RequestError):  # stopped again by somebody else, meanwhile
-            return views.started(view, find_array(views.states_of(view), name))
+            state = find_array(views.states_of(view), name)
+            return views.started(view, state, self._statuses().get(state.uuid))
         return None
 
 

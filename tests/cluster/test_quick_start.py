@@ -1,0 +1,122 @@
+"""The README's quick start, run word for word from a wheel installed outside the checkout."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import sysconfig
+import tempfile
+import time
+import venv
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.unit.tools import schemas
+
+pytestmark = pytest.mark.cluster
+
+ROOT = Path(__file__).parents[2]
+LIMIT_S = 90
+
+
+def install_wheel(home):
+    """Needs no package index: dependencies come from the test environment."""
+    source, env = home / "source", home / "mdcluster-env"
+    shutil.copytree(
+        ROOT, source, ignore=shutil.ignore_patterns(".*", "tests", "build", "*.egg-info", "*.pyc")
+    )
+    pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
+    offline = ["--no-deps", "--no-index"]
+    subprocess.run([*pip, "wheel", *offline, "--no-build-isolation", source], cwd=home, check=True)
+    (wheel,) = home.glob("*.whl")
+    venv.create(env, symlinks=True)
+    subprocess.run([*pip, "--python", env, "install", *offline, wheel], cwd=home, check=True)
+    (packages,) = env.glob("lib/*/site-packages")
+    # Python does not read .pth files in an added path, so the editable install stays hidden.
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+
+
+class Terminal:
+    """A shell that has run `setup`, with nothing of the test environment in its PATH."""
+
+    def __init__(self, home, setup):
+        self.home, self.setup = home, setup
+        self.options = {"env": {"HOME": str(home), "PATH": os.defpath}, "cwd": home}
+
+    def run(self, command):
+        script = ["sh", "-ec", f"exec 2>&1\n{self.setup}\n{command}"]
+        done = subprocess.run(
+            script, capture_output=True, text=True, timeout=LIMIT_S, check=False, **self.options
+        )
+        assert done.returncode == 0, f"{command}: {done.stdout}"
+        return done.stdout
+
+    @contextmanager
+    def running(self, command, until):
+        """Yields the process and its output, once that contains `until`; Ctrl-C ends it."""
+        with tempfile.NamedTemporaryFile(dir=self.home) as file:
+            script = ["sh", "-ec", f"{self.setup}\nexec {command}"]
+            process = subprocess.Popen(script, stdout=file, stderr=file, **self.options)
+            output = Path(file.name).read_text
+            try:
+                wait_for(lambda: until in output() or process.poll() is not None)
+                assert until in output()
+                yield process, output()
+                process.send_signal(signal.SIGINT)
+                process.wait(LIMIT_S)
+            finally:
+                process.kill()
+                process.wait()
+
+
+def wait_for(condition):
+    deadline = time.monotonic() + LIMIT_S
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+
+
+@pytest.fixture
+def home():
+    with tempfile.TemporaryDirectory() as folder:  # tmp_path can be too long for sockets
+        install_wheel(Path(folder))
+        yield Path(folder)
+
+
+def test_quick_start(home):
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    start = blocks[0].splitlines()[-1]
+    setup, create, write, replace, read, watch = blocks[1].splitlines()
+    first = Terminal(home, "cd source; . ~/mdcluster-env/bin/activate")
+    second = Terminal(home, setup)
+    root = home / "sandbox"
+
+    with first.running(start, until="Ctrl-C") as (sandbox, printed):
+        assert "\n  ".join([create, write, replace, read, watch]) in printed
+        imported = second.run("python -c 'import mdcluster; print(mdcluster.__file__)'")
+        assert imported.startswith(f"{home}/mdcluster-env/")
+
+        uri = f"nbd+unix:///data?socket={root}/alpha/nbd/data.sock"
+        assert uri in second.run(create)
+        assert "wrote 1048576/1048576" in second.run(write)
+        second.run(replace)
+        assert "read 1048576/1048576" in second.run(read)
+        with second.running(watch, until="c[0] in sync") as (_, screen):
+            assert "/dev/md/data" in screen
+
+        assert f"NBD Address : {uri}\n" in second.run("mdcadm --detail /dev/md/data")
+        detail = json.loads(second.run("mdcadm --detail --json /dev/md/data"))
+        schemas.check("detail", detail)
+        assert detail["arrays"][0]["nbd_uri"] == uri
+        pids = [int(file.read_text()) for file in root.glob("*/pid")]
+    assert sandbox.returncode == 0
+    assert [Path(f"/proc/{pid}").exists() for pid in pids] == [False] * 3
+
+    with first.running(start, until="Ctrl-C"):
+        wait_for((root / "alpha/nbd/data.sock").exists)
+        assert "read 1048576/1048576" in second.run(f"qemu-io -f raw -c 'read -P 42 0 1M' '{uri}'")
