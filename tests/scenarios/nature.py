@@ -5,6 +5,7 @@ from dataclasses import replace
 from mdcluster.core import model as m
 from mdcluster.core.events import FenceAcked, Fenced, MemberFailed, Preempted, TimingChanged
 from mdcluster.core.joint_timing import values_of
+from mdcluster.core.reservations import to_preempt
 from mdcluster.core.timing import Timing
 from tests.scenarios.hosts import Host, life_of
 from tests.scenarios.script import ScenarioError
@@ -220,6 +221,12 @@ class Nature:
         """agent c works (or fails): there is a fence agent that can switch host c off."""
         self.world.agent_works[name] = what == "works"
         self.world.agent_run_ms[name] = int(run_ms)
+
+    def do_must_preempt(self, at: str, name: str, *disks: str) -> None:
+        """must-preempt a c d1 d2: exactly on these, for writer a to fence c by reservations."""
+        found = to_preempt(self._live(at).core, self._host(name).life).required
+        if found != disks:
+            raise ScenarioError(f"it must be preempted on {found}")
 
     def do_preempted(self, name: str, disk: str) -> None:
         """preempted c d1: host c finds that a reservation locks it out."""

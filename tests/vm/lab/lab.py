@@ -1,6 +1,7 @@
 """N guests, the disks they share and the network between them; all of it gone at the end."""
 
 import atexit
+import copy
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -90,6 +91,12 @@ class Lab:
         if name not in self._by_name:
             raise LabError(f"no guest {name}; there are {', '.join(self._by_name)}")
         return self._by_name[name]
+
+    def without(self, name: str) -> Self:
+        """A view that hides a guest which is no cluster node."""
+        view = copy.copy(self)
+        view._by_name = {other: guest for other, guest in self._by_name.items() if other != name}
+        return view
 
     def image(self, disk: str) -> Path:
         """The file behind a shared disk."""
