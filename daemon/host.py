@@ -56,9 +56,9 @@ def _fast_clock(drift_ppm: int) -> Iterator[str]:
     slew_ppm = float(rates[-1]) if rates else SLEW_PPM
     if slew_ppm > drift_ppm:
         yield (
-            f"chronyd may change the rate of this host's clock by {slew_ppm:.0f} ppm, and the "
-            f"timings are safe up to {drift_ppm} (drift_ppm): put 'maxslewrate 500' into "
-            "chrony.conf, and restart chronyd"
+            f"chronyd may slew this host's clock by {slew_ppm:.0f} ppm, but the timings are only "
+            f"safe up to {drift_ppm} (drift_ppm); put 'maxslewrate 500' into chrony.conf and "
+            "restart chronyd"
         )
 
 

@@ -57,7 +57,7 @@ exit codes:
 def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="mdclusterd",
-        description="Keeps Linux md arrays on shared disks in one state on all nodes.",
+        description="Keep Linux md arrays on shared disks consistent across all nodes.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
@@ -67,17 +67,19 @@ def parser() -> argparse.ArgumentParser:
     )
     made.add_argument("--config", metavar="FILE", help=f"settings (default {SETTINGS_FILE})")
     made.add_argument(
-        "--clusterips", metavar="FILE", default=CLUSTER_FILE, help="the nodes (default %(default)s)"
+        "--clusterips", metavar="FILE", default=CLUSTER_FILE, help="node list (default %(default)s)"
     )
-    made.add_argument("--name", help="which line of clusterips this node is (default: by address)")
+    made.add_argument("--name", help="this node's name in clusterips (default: found by address)")
     made.add_argument("--log-format", choices=("text", "json"), help="default: as in the settings")
     made.add_argument(
-        "--check", action="store_true", help="check the files, print the proof of the timings, end"
+        "--check",
+        action="store_true",
+        help="check the configuration, print the timing proof and exit",
     )
     made.add_argument(
         "--self-test",
         action="store_true",
-        help="try on loop devices whether this kernel's md behaves as needed, end (as root)",
+        help="test this kernel's md on loop devices and exit (as root)",
     )
     made.add_argument(
         "--reset-timing",
@@ -163,8 +165,8 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: P
         errors.insert(0, error)  # the daemon comes to it first
     if len(file.voters) == 2:
         warnings.append(
-            "clusterips has two voters, and a cluster of two survives no loss of a node: add a "
-            "third, even if it does nothing but vote"
+            "clusterips has two voters, so losing either one stops the cluster; add a third, "
+            "which needs no disks"
         )
     for text in (*doubts(settings, settings_file), *warnings):
         print(f"mdclusterd: warning: {text}", file=sys.stderr)

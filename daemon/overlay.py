@@ -77,7 +77,7 @@ class Overlay:
             self._pause_s = RETRY_MIN_S
         why = child.stderr.read(4096).decode(errors="replace").strip() or "it was killed"
         log.error(
-            "%s is not bound over %s any more, tried again in %g s: %s",
+            "%s is no longer bind-mounted over %s; retrying in %g s: %s",
             self.file, self._target, self._pause_s, why,
         )  # fmt: skip
         self._close(child)
@@ -118,7 +118,7 @@ def hold(file: str, target: str) -> None:
     for _ in range(STALE_MAX):
         if not is_over(file, target):
             break
-        _check(libc.umount2(target.encode(), MNT_DETACH), f"take an old {file} off {target}")
+        _check(libc.umount2(target.encode(), MNT_DETACH), f"unmount a stale {file} from {target}")
     print("clear", flush=True)
     if not os.read(0, 4096):
         return
@@ -127,7 +127,7 @@ def hold(file: str, target: str) -> None:
         while select.select([0], [], [], PATIENCE_S)[0]:
             if not os.read(0, 4096):
                 return
-        raise OSError(f"mdclusterd did nothing for {PATIENCE_S:g} s")
+        raise OSError(f"mdclusterd was unresponsive for {PATIENCE_S:g} s")
     finally:
         if is_over(file, target):
             _check(libc.umount2(target.encode(), MNT_DETACH), f"umount {target}")

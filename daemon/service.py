@@ -132,7 +132,7 @@ class Service:
             return runtime.fault
 
     def ask_stop(self) -> None:
-        log.info("asked to stop")
+        log.info("shutdown requested")
         self._stop.set()
 
     def hang_up(self) -> None:
@@ -171,10 +171,10 @@ class Service:
         self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
-        log.info("%s was read again: %d nodes", place.clusterips, len(new.nodes))
+        log.info("reloaded %s: %d nodes", place.clusterips, len(new.nodes))
         notes = self._peers.departure_warnings()
         if others:
-            notes.append(f"changes of {', '.join(others)} take a restart of this daemon")
+            notes.append(f"restart this daemon to apply the changes to {', '.join(others)}")
         for note in notes:
             log.warning("%s", note)
         return "; ".join(notes)
@@ -185,14 +185,13 @@ class Service:
         line = find_self(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):
             raise ConfigError(
-                f"{file}: the name or the addresses of this node ({line.name}) have changed; that "
-                "takes a restart of its daemon"
+                f"{file}: the name or addresses of this node ({line.name}) have changed; restart "
+                "its daemon to apply that"
             )
         if line.spectator != before.spectator:  # its arrays were started for the other
             now = "a spectator" if line.spectator else "a voter"
             raise ConfigError(
-                f"{file}: this node ({line.name}) is {now} there; that takes a restart of its "
-                "daemon"
+                f"{file}: this node ({line.name}) is now {now}; restart its daemon to apply that"
             )
         return line
 
@@ -201,8 +200,8 @@ class Service:
         assert self._peers is not None
         for name in self._peers.cut_off_by(new, line):
             raise ConfigError(
-                f"{self._place.clusterips}: {name} runs under another name or address than it has "
-                "there, and would be cut off: stop its daemon first, start it again afterwards"
+                f"{self._place.clusterips}: running node {name} would be cut off by its new name "
+                "or address; stop its daemon first and start it after the reload"
             )
 
     # --- start -----------------------------------------------------------------------------
@@ -267,7 +266,7 @@ class Service:
             self.hang_up()
         self._forget_old_lease_later(runtime, start, lease_before_ms)
         log.info(
-            "node %s is %s in cluster %s, start %d, life %s",
+            "node %s is %s in cluster %s, start %d, incarnation %s",
             self._place.line.name,
             me.node,
             settings.cluster_name,
@@ -298,9 +297,9 @@ class Service:
             voter = entry.state.voter(me) if isinstance(entry.state, ClusterState) else None
             if voter is not None and voter.name != self._place.line.name and voter.name in names:
                 raise IdentityError(
-                    f"{self._settings.paths.state_dir} is the state directory of node "
-                    f"{voter.name}, and this is {self._place.line.name}: it was copied; move it "
-                    "away, so that this node begins with an identity of its own"
+                    f"{self._settings.paths.state_dir} is a copy of the state directory of node "
+                    f"{voter.name}, but this node is {self._place.line.name}; move it away so "
+                    "that this node gets its own identity"
                 )
 
     def _refuse_strangers(self, driver: MdDriver) -> None:
@@ -309,9 +308,9 @@ class Service:
         if driver.strangers and self._settings.fence.watchdog is not None:
             found = ", ".join(driver.strangers)
             raise DriverError(
-                f"the kernel runs {found} as an array of the cluster, of which this node knows "
-                "nothing: give the node its state directory back, or stop it (mdadm --stop); else "
-                "the watchdog resets this host"
+                f"the kernel runs cluster array {found}, which this node has no record of; "
+                "restore the state directory or stop the array (mdadm --stop), or the watchdog "
+                "will reset this host"
             )
 
     def _enter_start(self, store: Store) -> None:
@@ -465,9 +464,11 @@ class Service:
             await asyncio.wait([ended], timeout=STOP_DEADLINE_S)
         ended.cancel()
         if not runtime.ended.is_set():
-            log.warning("not stopped in order within %g s; ending all the same", STOP_DEADLINE_S)
+            log.warning(
+                "clean shutdown did not finish within %g s; exiting anyway", STOP_DEADLINE_S
+            )
         elif runtime.fault is None:
-            log.info("stopped in order")
+            log.info("stopped cleanly")
 
     async def _close_devices(self, driver: MdDriver, members: Members) -> None:
         """Cut clients off and wait until nothing that was sent to a device can still land."""
@@ -479,8 +480,8 @@ class Service:
             self._quiet = True
         except TimeoutError:
             log.error(
-                "a device does not return what was sent to it within %g s; the process lock is "
-                "kept until the process has ended",
+                "I/O to a device has not completed within %g s; keeping the process lock until "
+                "exit",
                 CLOSE_DEADLINE_S,
             )
 
@@ -542,8 +543,8 @@ def _tell_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
     known = {state.uuid: state.name for state in states_of(view())}
     names = ", ".join(known.get(array, array) for array in runtime.left_running)
     log.warning(
-        "in use and left running: %s; the other nodes wait for this one there, and its host is "
-        "reset by its watchdog unless mdclusterd is started again",
+        "in use and left running: %s; other nodes will wait for this one, and the watchdog will "
+        "reset this host unless mdclusterd is started again",
         names,
     )
 

@@ -36,7 +36,7 @@ class Gate:
     def open(self, term: int, until_ms: int) -> None:
         """Open, or keep open, for `term` until `until_ms`. An older term never reopens it."""
         if term < self._grant[0]:
-            raise GateShutError(f"gate: term {term} is over, term {self._grant[0]} was opened here")
+            raise GateShutError(f"write gate: cannot open term {term} after term {self._grant[0]}")
         self._grant = (term, until_ms)
 
     def shut(self) -> None:
@@ -50,9 +50,9 @@ class Gate:
             return
         self._refused += 1
         if until_ms == 0:
-            raise GateShutError("write refused: the gate is shut, this node is not the writer")
+            raise GateShutError("write refused: this node is not the writer")
         raise GateShutError(
-            f"write refused: the lease of term {term} ran out {now_ms - until_ms} ms ago"
+            f"write refused: the lease of term {term} expired {now_ms - until_ms} ms ago"
         )
 
     @property

@@ -110,7 +110,7 @@ def _ipv6(text: str) -> str:
 
 def _usable(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> str:
     if address.is_unspecified or address.is_multicast or str(address) == "255.255.255.255":
-        raise AddressError(f"{address} is not the address of one host")
+        raise AddressError(f"{address} is not a unicast address")
     return str(address)
 
 

@@ -96,7 +96,7 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
         data = read_bounded(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
-        text = f"cannot be read: {why}; expected one node a line, see clusterips.example"
+        text = f"cannot be read: {why}; expected one node per line, see clusterips.example"
         raise ClusterFileError([Mistake(str(path), 0, 0, text)]) from None
     return parse_cluster_file(data, str(path))
 
@@ -146,12 +146,12 @@ def find_self(
         return found[0]
     if found:
         raise SelfNotFoundError(
-            f"several lines of clusterips are addresses of this machine: {_listed(found)}; "
-            f"say which one this node is with --name, for example --name {found[0].name}"
+            f"several lines of clusterips match this machine: {_listed(found)}; select one with "
+            f"--name, for example --name {found[0].name}"
         )
     raise NoAddressError(
-        f"no line of clusterips has an address of this machine ({_bounded(sorted(local))}); "
-        f"it lists {_listed(cluster_file.nodes)}; add a line, or say which with --name"
+        f"no line of clusterips has an address of this machine ({_bounded(sorted(local))}); it "
+        f"lists {_listed(cluster_file.nodes)}; add a line, or select one with --name"
     )
 
 
@@ -307,17 +307,19 @@ class _Parser:
                 same = {Address(host, address.port) for host in hosts}
                 first = min(self._address_lines.setdefault(one, number) for one in same)
                 if same & here:
-                    self._mistake(number, column, f"the address {address} stands here twice")
+                    self._mistake(number, column, f"the address {address} is listed twice")
                 elif first != number:
                     meant = replace(address, port=address.port % 65535 + 1)
                     self._mistake(
                         number,
                         column,
-                        f"the address {address} is that of line {first}; give this node its own "
-                        f"address, or on the same machine its own port, as in '{meant}'",
+                        f"the address {address} is already used on line {first}; give this node "
+                        f"its own address, or on the same machine its own port, as in '{meant}'",
                     )
                 elif len(addresses) == ADDRESSES_MAX:
-                    self._mistake(number, column, f"more than {ADDRESSES_MAX} addresses of a node")
+                    self._mistake(
+                        number, column, f"more than {ADDRESSES_MAX} addresses for one node"
+                    )
                 addresses.append(address)
                 here |= same
             column += len(piece) + 1
@@ -327,14 +329,16 @@ class _Parser:
         option = difflib.get_close_matches(name.lower(), _OPTIONS, n=1, cutoff=0.8)
         if option:  # else a mistyped 'spectator' would silently make a voter
             self._mistake(
-                number, column, f"{name!r} as a name is too close to option {option[0]!r}"
+                number,
+                column,
+                f"the name {name!r} looks like a misspelling of option {option[0]!r}",
             )
         elif _ADDRESS_LIKE.fullmatch(name):
             self._mistake(
                 number,
                 column,
-                f"expected a name, found {name!r}: put one node on a line, and further addresses "
-                "of the same node behind a comma, without spaces",
+                f"expected a name, found {name!r}: list one node per line, and separate its "
+                "addresses by commas, without spaces",
             )
         elif not _NAME.fullmatch(name):
             self._mistake(
@@ -350,7 +354,7 @@ class _Parser:
         for column, token in tokens:
             key, equals, value = token.partition("=")
             if key in seen:
-                self._mistake(number, column, f"the option {key!r} stands here twice")
+                self._mistake(number, column, f"the option {key!r} is listed twice")
             elif key == "spectator" and not equals:
                 spectator = True
             elif key == "spectator":

@@ -76,12 +76,12 @@ class Fencing:
 
 def order(value: object) -> tuple[str, ...]:
     if not isinstance(value, list) or len(value) > len(PROVIDERS):
-        raise Wrong(f"an array of some of {', '.join(PROVIDERS)}, each once")
+        raise Wrong(f"an array chosen from {', '.join(PROVIDERS)}, each at most once")
     for word in value:
         if not isinstance(word, str) or word not in PROVIDERS:
             hint = did_you_mean(word, PROVIDERS) if isinstance(word, str) else ""
             hint = "; it always comes last" if word == "manual" else hint
-            raise Wrong(f"some of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
+            raise Wrong(f"any of {', '.join(PROVIDERS)}, not {ascii(word)[:60]}{hint}")
     if len(set(value)) < len(value):
         raise Wrong("each provider once")
     return tuple(value)
@@ -105,7 +105,7 @@ def options(value: object) -> Options:
         if not re.fullmatch(r"[A-Za-z][A-Za-z0-9_-]{0,63}", name):
             raise Wrong(f"names of options, not {ascii(name)[:60]}")
         if name in RESERVED:
-            raise Wrong(f"no option {name!r}: what the agent is to do is not for settings to say")
+            raise Wrong(f"no option {name!r}: mdclusterd chooses the agent's action")
         found[name] = _text(name, given)
     return found
 
@@ -138,10 +138,13 @@ def mistakes(fencing: Fencing, timing: Timing, driver_kind: str) -> Iterator[tup
         if word not in order_ and there is not None:
             yield "fence", "order", f'fence.{word} is set, but fence.order does not name "{word}"'
     if "process" in order_ and driver_kind == "kernel":
-        text = "the end of a daemon's process says nothing of arrays of the kernel"
+        text = "kernel arrays keep running after the daemon exits"
         yield "fence", "order", f'fence.order names "process", but {text}'
     if "reboot" in order_ and driver_kind != "kernel":
-        text = "embedded arrays end with a process; that another one has begun is seen by its lock"
+        text = (
+            "that applies only to the kernel driver; embedded arrays are fenced by their process "
+            "lock"
+        )
         yield "fence", "order", f'fence.order names "reboot", but {text}'
     if ("reservation" in order_) != bool(fencing.reservations):
         yield (

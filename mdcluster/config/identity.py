@@ -155,9 +155,9 @@ def _parse(path: Path, data: bytes) -> uuid.UUID:
     line = _LINE.fullmatch(data)
     if line is None or zlib.crc32(line[1]) != int(line[2], 16):
         raise IdentityError(
-            f"{path} is damaged ({len(data)} bytes, no valid identity); it is not replaced, since "
-            "this node's votes are bound to it: restore the file from a backup, or, to join as a "
-            f"new node, move {path.parent} away as a whole"
+            f"{path} is damaged ({len(data)} bytes, no valid identity) and cannot be regenerated "
+            f"safely; restore the file from a backup, or move all of {path.parent} away to join "
+            "as a new node"
         )
     return uuid.UUID(line[1].decode())
 
@@ -175,8 +175,8 @@ def _refuse_lost(state_dir: Path) -> None:
     if others:
         raise IdentityError(
             f"{state_dir} holds state ({', '.join(map(ascii, others[:5]))}) but no identity file "
-            f"{NODE_FILE!r}: restore it from a backup, or, to join as a new node, move {state_dir} "
-            "away as a whole"
+            f"{NODE_FILE!r}; restore it from a backup, or move all of {state_dir} away to join as "
+            "a new node"
         )
 
 
@@ -204,8 +204,8 @@ def _pid_in(fd: int) -> int:
 def _in_use(state_dir: Path, pid: int) -> StateInUseError:
     holder = f"pid {pid}" if pid else "another process"
     return StateInUseError(
-        f"the state directory {state_dir} is in use by {holder}: one daemon runs on one state "
-        "directory; stop that one, or give this one its own [paths] state_dir",
+        f"the state directory {state_dir} is in use by {holder}; stop that daemon, or give this "
+        "one its own [paths] state_dir",
         pid,
     )
 

@@ -381,8 +381,8 @@ class _Reader:
             self._mistake(
                 "resync",
                 "window_min_kib",
-                f"resync.window_min_kib = {resync.window_min_kib} is above "
-                f"resync.window_max_kib = {resync.window_max_kib}; lower it or raise that",
+                f"resync.window_min_kib = {resync.window_min_kib} is above resync.window_max_kib "
+                f"= {resync.window_max_kib}; lower the minimum or raise the maximum",
             )
 
 

@@ -57,8 +57,8 @@ NOTHING_CHANGED: Final = legacy.NOTHING_CHANGED
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
 """The daemon did not ask the writer, so it cannot know what an earlier attempt achieved."""
 PERHAPS_BEFORE: Final = (
-    "the daemon was asked before the connection was lost; whether the change was made then is not "
-    "known: look before you try again"
+    "the request was sent before the connection was lost, so the change may have been made; "
+    "check mdcadm --history before you retry"
 )
 
 
@@ -154,7 +154,7 @@ class Client:
         assert lost is not None
         if changes:
             raise LostError(
-                f"{lost}; whether the change was made is not known: look before you try again"
+                f"{lost}; the change may have been made; check mdcadm --history before you retry"
             )
         raise lost
 
@@ -231,7 +231,9 @@ class Client:
                 "it is frozen or overloaded"
             ) from None
         except OSError as error:
-            raise LostError(f"lost the daemon on {self.path}: {error.strerror}") from None
+            raise LostError(
+                f"lost the connection to the daemon on {self.path}: {error.strerror}"
+            ) from None
         if not data:
             raise LostError(f"the daemon on {self.path} closed the connection without an answer")
         self._heard_s = time.monotonic()
@@ -262,5 +264,8 @@ class Client:
         if isinstance(error, PermissionError):
             return f"no permission to connect to {self.path}; run this as root"
         if isinstance(error, TimeoutError | BlockingIOError):
-            return f"the daemon on {self.path} takes no connections: it is frozen or overloaded"
+            return (
+                f"the daemon on {self.path} is not accepting connections: it is frozen or "
+                "overloaded"
+            )
         return f"cannot connect to {self.path}: {error.strerror or error}"

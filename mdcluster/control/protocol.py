@@ -174,4 +174,4 @@ def _object(line: bytes) -> dict[str, Any]:
 
 
 def _no_constant(word: str) -> object:
-    raise ValueError(f"{word} is no JSON number")
+    raise ValueError(f"{word} is not a JSON number")

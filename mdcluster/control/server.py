@@ -120,8 +120,8 @@ class ControlServer:
         """Listen; :class:`SocketInUseError` if another daemon does, or the path is not ours."""
         if len(os.fsencode(self.path)) > SUN_PATH_MAX_BYTES:
             raise SocketInUseError(
-                f"{self.path}: a socket's path has at most {SUN_PATH_MAX_BYTES} bytes; set a "
-                "shorter run directory"
+                f"{self.path}: a socket path can have at most {SUN_PATH_MAX_BYTES} bytes; set a "
+                "shorter [paths] run_dir"
             )
         self._lock_fd = _lock(self.path)
         try:
@@ -154,7 +154,7 @@ class ControlServer:
         self._server.close()
         clients = tuple(self._clients)
         for client in clients:
-            client.drop("the daemon stops")
+            client.drop("the daemon is stopping")
         await asyncio.gather(*(client.ended.wait() for client in clients))
         await self._server.wait_closed()
         self._server = None
@@ -244,7 +244,7 @@ class _Client:
             return
         full = self._queued_bytes + len(line) > QUEUE_MAX_BYTES or self._lines.full()
         if full:
-            self.drop("it does not read what it asked for")
+            self.drop("it is not reading its replies")
             return
         self._queued_bytes += len(line)
         self._lines.put_nowait(line)
@@ -346,7 +346,7 @@ class _Client:
                 sink.refused(
                     Reason(
                         Code.INTERNAL,
-                        f"{request.verb}: the daemon gave no answer; its log says more",
+                        f"{request.verb}: the daemon gave no answer; see its log",
                     )
                 )
         except MdclusterError as error:
@@ -357,7 +357,7 @@ class _Client:
             if not sink.finished:
                 sink.refused(
                     Reason(
-                        Code.INTERNAL, f"{request.verb}: a fault in the daemon; its log says more"
+                        Code.INTERNAL, f"{request.verb}: internal error in the daemon; see its log"
                     )
                 )
         finally:
@@ -388,7 +388,7 @@ def _lock(path: Path) -> int:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         handle = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
-        raise SocketInUseError(f"cannot make the control socket {path}: {error}") from None
+        raise SocketInUseError(f"cannot create the control socket {path}: {error}") from None
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:

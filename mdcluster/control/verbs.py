@@ -325,7 +325,7 @@ def parse_args(request: Request) -> Args:
     args = build(ARGS[Verb(request.verb)], request.args, request.verb)
     proposal = getattr(args, "proposal", None)
     if proposal == "":
-        raise ProtocolError(f"{request.verb}.proposal: expected an id that no other change has")
+        raise ProtocolError(f"{request.verb}.proposal: expected a unique id")
     if proposal is not None and len(proposal.encode(errors="replace")) > PROPOSAL_MAX_BYTES:
         raise ProtocolError(
             f"{request.verb}.proposal: expected an id of at most {PROPOSAL_MAX_BYTES} bytes"

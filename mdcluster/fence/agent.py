@@ -149,7 +149,7 @@ class AgentFence:
             return Waits(f"{ask.name} has {left_ms} ms left to answer (option delay)", left_ms)
         failed = self._failed.get(ask.life)
         if failed is not None and (left_ms := failed.again_ms - now_ms) > 0:
-            return Waits(f"{failed.why}; it is tried again in {-(-left_ms // 1000)} s", left_ms)
+            return Waits(f"{failed.why}; retrying in {-(-left_ms // 1000)} s", left_ms)
         return None
 
     async def _untrusted(self, ask: Fence) -> Waits | None:

@@ -68,20 +68,21 @@ def absent(settings: Settings) -> Iterator[str]:
     if watchdog is not None:
         yield from _kept_alive()
     if agent is not None and not os.access(agent.command, os.X_OK):
-        yield f"[fence.agent] command: {agent.command} is no program that can be run"
+        yield f"[fence.agent] command: {agent.command} is not an executable program"
 
 
 def _kept_alive() -> Iterator[str]:
     """Where systemd lets a host write on that its watchdog should have reset by then."""
     if _systemd_says("RebootWatchdogUSec") not in ("", "0"):  # by default systemd takes it over
         yield (
-            "[fence] watchdog: systemd feeds it while this host reboots, when others take it for "
-            "dead: set RebootWatchdogSec=off in /etc/systemd/system.conf, and boot"
+            "[fence] watchdog: systemd keeps feeding it during a reboot, while other nodes "
+            "consider this host fenced; set RebootWatchdogSec=off in /etc/systemd/system.conf "
+            "and reboot"
         )
     if _systemd_says("LoadState", "sleep.target") == "loaded":
         yield (
-            "[fence] watchdog: it stands still while this host sleeps, when others take it for "
-            "dead, and what it writes when it wakes up destroys data: systemctl mask sleep.target"
+            "[fence] watchdog: it stops during suspend, so this host could wake up and corrupt "
+            "data after being considered fenced; run systemctl mask sleep.target"
         )
 
 
@@ -100,9 +101,9 @@ def described(settings: Settings) -> Iterator[str]:
     timing, agent = settings.timing, settings.fence.agent
     texts = {
         "reservation": "its key has been preempted on every member that it may use",
-        "reboot": f"its host has booted again, {timing.landed_ms} ms ago",
+        "reboot": f"its host rebooted at least {timing.landed_ms} ms ago",
         "watchdog": f"its watchdog has reset it: {timing.watchdog_fence_ms} ms of silence",
-        "process": "its process has let go of its lock, on this machine",
+        "process": "its process, on this machine, has released its lock",
     }
     if agent is not None:
         whom = ", ".join(sorted(agent.nodes)) or "no node"
@@ -110,7 +111,7 @@ def described(settings: Settings) -> Iterator[str]:
         texts["agent"] = (
             f"{agent.command} has switched it off {seen}, {settle_ms(settings)} ms ago; for {whom}"
         )
-    yield "A silent node is fenced as soon as one of these is so, asked in this order:"
+    yield "A silent node counts as fenced once one of these holds, checked in this order:"
     for name in settings.fence.providers(settings.driver.kind):
         yield f"  {name}: {texts[name]}."
-    yield "  manual: an administrator says so, mdcadm --fence-ack NODE."
+    yield "  manual: an administrator runs mdcadm --fence-ack NODE."

@@ -58,18 +58,18 @@ def by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
             f"its last writes have landed ({fence_ms} ms without an I/O lease)",
             fence_ms - silent_ms,
         )
-    return Confirmed(f"its watchdog has reset it: no request was granted for {silent_ms} ms")
+    return Confirmed(f"its watchdog has reset it: no lease renewal for {silent_ms} ms")
 
 
 def by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
     """What another boot of the same host proves, `now_ms` on the asking node's clock."""
     if ask.succeeded_ms == NEVER:
-        return Waits(f"no other boot of {ask.name} was seen")
+        return Waits(f"no reboot of {ask.name} was seen")
     since_ms = now_ms - ask.succeeded_ms
     if since_ms < timing.landed_ms:
         return Waits(
-            f"{ask.name} has booted again; {timing.landed_ms - since_ms} ms more, until nothing "
-            "that the former boot sent can land (device_timeout_ms)",
+            f"{ask.name} has rebooted; waiting {timing.landed_ms - since_ms} ms more for writes "
+            "of its previous boot (device_timeout_ms)",
             timing.landed_ms - since_ms,
         )
-    return Confirmed(f"its host booted again {since_ms} ms ago")
+    return Confirmed(f"its host rebooted {since_ms} ms ago")

@@ -59,7 +59,7 @@ class ProcessLock:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         except OSError as error:
             raise LockError(
-                f"the process lock {path} cannot be made: {error.strerror}; check [paths] lock_dir"
+                f"cannot create the process lock {path}: {error.strerror}; check [paths] lock_dir"
             ) from None
         try:
             _lock_waiting_for_probers(fd)
@@ -100,8 +100,8 @@ def look(lock_dir: Path, life: Life) -> Confirmed | Waits:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
     except FileNotFoundError:
         return Waits(
-            f"there is no process lock {path}: that node did not run on this machine, or with "
-            "another lock_dir"
+            f"there is no process lock {path}: that node ran on another machine or with another "
+            "lock_dir"
         )
     except (OSError, LockError) as error:
         return Waits(f"the process lock of node {life.node} cannot be read: {error}")
@@ -131,16 +131,16 @@ def alone(lock_dir: Path, me: NodeId) -> bool:
 
 def _judge(fd: int, path: Path, life: Life) -> Confirmed | Waits:
     if not stat.S_ISREG(os.fstat(fd).st_mode):
-        return Waits(f"{path} is no regular file")
+        return Waits(f"{path} is not a regular file")
     free = _try_shared(fd)  # before it is read: what is named then had the lock by then
     lives = [Life(NodeId(node), boot_id) for node, boot_id in _lives(fd)]
     if life not in lives:
-        return Waits(f"{path} does not name that life of the node")
+        return Waits(f"{path} does not name that incarnation of the node")
     if life != lives[-1]:
-        return Confirmed(f"its process is gone: {path} was taken by a later life of the node")
+        return Confirmed(f"its process is gone: a later incarnation has taken {path}")
     if free:
         return Confirmed(f"its process is gone: nobody holds {path}")
-    return Waits(f"its process lives and holds {path}; kill it, or wait until it answers")
+    return Waits(f"its process is alive and holds {path}; kill it, or wait until it answers")
 
 
 def _lives(fd: int) -> list[tuple[str, str]]:
@@ -185,5 +185,5 @@ def _lock_waiting_for_probers(fd: int) -> None:
 def _lock_path(lock_dir: Path, life: Life) -> Path:
     """A node's UUID may come from the network: it must not lead elsewhere."""
     if not _NODE.fullmatch(life.node):
-        raise LockError(f"{life.node[:60]!r} is no UUID of a node")
+        raise LockError(f"{life.node[:60]!r} is not a node UUID")
     return lock_dir / f"{life.node}.lock"

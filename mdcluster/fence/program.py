@@ -59,7 +59,7 @@ async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome
         async with asyncio.timeout(deadline_s):
             await process.wait()
     except TimeoutError:
-        return Outcome(None, f"no end within {deadline_s:g} s, killed{reader.quoted()}")
+        return Outcome(None, f"timed out after {deadline_s:g} s, killed{reader.quoted()}")
     finally:
         await _end(process)
         reader.close()

@@ -78,8 +78,8 @@ class WatchdogDevice:
             self._fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         except OSError as error:
             raise WatchdogError(
-                f"watchdog {path} cannot be opened: {error.strerror}; is another program using "
-                "it (fuser -v), systemd itself (RuntimeWatchdogSec)?"
+                f"watchdog {path} cannot be opened: {error.strerror}; check whether another "
+                "program (fuser -v) or systemd (RuntimeWatchdogSec) is using it"
             ) from None
 
     def set_up(self) -> None:
@@ -96,8 +96,8 @@ class WatchdogDevice:
             (got_s,) = TIMEOUT.unpack(self._ioctl(self._fd, WDIOC_GETTIMEOUT, bytes(TIMEOUT.size)))
         except OSError as error:
             raise WatchdogError(
-                f"watchdog {self._path}: {error.strerror}; it is no watchdog, or does not take "
-                f"a timeout of {timeout_s} s: change [timing] watchdog_ms"
+                f"watchdog {self._path}: {error.strerror}; it is not a watchdog, or does not "
+                f"support a timeout of {timeout_s} s; change [timing] watchdog_ms"
             ) from None
         if got_s != timeout_s:
             raise WatchdogError(
@@ -215,8 +215,8 @@ class Watchdog:
             self._starved = starved
             if starved:
                 log.critical(
-                    "the watchdog is not fed any more: no I/O lease for too long; this host is "
-                    "reset unless it gets one in time"
+                    "stopped feeding the watchdog: the I/O lease has expired; this host will be "
+                    "reset unless the lease is renewed in time"
                 )
             else:
                 log.warning("the watchdog is fed again")
@@ -246,6 +246,6 @@ def watchdog_of(path: Path | None, timing: Timing) -> Watchdog | NoWatchdog:
             "/etc/modules-load.d), or correct [fence] watchdog"
         ) from None
     if not is_device:
-        raise WatchdogError(f"watchdog {path} is no character device; correct [fence] watchdog")
+        raise WatchdogError(f"watchdog {path} is not a character device; correct [fence] watchdog")
     timeout_s = timing.watchdog_ms // 1000
     return Watchdog(lambda: WatchdogDevice(path, timeout_s), timing.watchdog_feed_ms)

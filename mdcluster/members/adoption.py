@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from uuid import UUID
 
 from mdcluster.core.model import AdoptArray, ArrayId, ArrayState, DeviceId, Member, MemberState
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import IMPORTED_SLOT
 from mdcluster.core.rules.geometry import array_size_sectors, copies_of, data_sets
 from mdcluster.core.rules.statecheck import level_problem, name_problem
@@ -72,8 +73,12 @@ def read_plain(path: str, force: bool) -> Plain:
     if superblock.guarded and not force:
         owner = f" {found.header.cluster_name}" if found.header is not None else ""
         raise MembersError(
-            f"{path} belongs to cluster{owner}; --force takes it over if that cluster, or its "
-            "memory of this array, is lost for good"
+            Reason(
+                Code.NEEDS_FORCE,
+                f"{path} belongs to cluster{owner}; use --force only if that cluster, or its "
+                "record of this array, is permanently lost: data will be corrupted if any of its "
+                "nodes still writes",
+            )
         )
     check_features(superblock, path, guarded=force)
     with DeviceReader(path) as device:
@@ -123,8 +128,8 @@ def newer_unnamed(change: AdoptArray, looks: Iterable[Look]) -> str:
         has_data = sb.role <= ROLE_MAX and not sb.feature_map & FEATURE_RECOVERY
         if has_data and sb.events > change.events + EVENT_MARGIN:
             return (
-                f"{seen.path} has newer data of this array: name it instead of those that are out "
-                "of date, and --add them afterwards"
+                f"{seen.path} has newer data of this array; adopt it instead of the outdated "
+                "members, and --add those afterwards"
             )
     return ""
 
@@ -142,15 +147,15 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
             known[key] = path
         differs = next((f for f in _SAME if getattr(sb, f) != getattr(of, f)), None)
         if differs is not None:
-            yield f"{path} and {newest.path} are not of the same array ({differs} differs)"
+            yield f"{path} and {newest.path} belong to different arrays ({differs} differs)"
         if sb.dev_number in numbers:
-            yield f"{path} and {numbers[sb.dev_number]} both are number {sb.dev_number}"
+            yield f"{path} and {numbers[sb.dev_number]} both have device number {sb.dev_number}"
         numbers[sb.dev_number] = path
         if has_failed(of, sb) and has_failed(sb, of):
             yield (
-                f"{path} and {newest.path} say of each other that they have failed, each "
-                "may hold writes that the other lacks: leave one out, and copy what you need of it "
-                "before it is added"
+                f"{path} and {newest.path} mark each other as failed, and each may hold writes "
+                "that the other lacks; leave one out, and copy what you need from it before you "
+                "add it"
             )
         if sb.events + EVENT_MARGIN < of.events:
             yield (
@@ -169,8 +174,8 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
         if one.beside.bad_blocks:
             yield (
                 f"{path} has {one.beside.bad_blocks} entries in its bad block log, which would be "
-                "lost: replace the device under mdadm first, or give them up with "
-                "mdadm --assemble --update=force-no-bbl"
+                "lost; replace the device under mdadm first, or discard them with mdadm "
+                "--assemble --update=force-no-bbl"
             )
         yield from _misplaced(one)
 
@@ -180,7 +185,7 @@ def _misplaced(one: Plain) -> Iterator[str]:
     if sb.data_size_sectors < sb.size_sectors or (
         sb.data_offset_sectors + sb.data_size_sectors > sectors
     ):
-        yield f"{one.path} is smaller than its superblock says: it cannot be a whole member"
+        yield f"{one.path} is smaller than its superblock says; it may have been truncated"
 
 
 def _role(sb: Superblock, newest: Superblock) -> int:
@@ -215,8 +220,8 @@ def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
     # Nobody can start a cluster's array without them, to have them fail: what is left is taken.
     if lacking and not newest.guarded:
         yield (
-            f"{len(lacking)} active members are not named, those of role "
-            f"{', '.join(map(str, lacking))}: all of them are needed"
+            f"{len(lacking)} active members were not given (role {', '.join(map(str, lacking))}); "
+            "list all active members"
         )
     for wanted in data_sets(newest.level, newest.layout, newest.raid_disks):
         if not wanted & set(here):

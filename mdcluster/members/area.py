@@ -92,11 +92,14 @@ def check_writing(writing: Writing) -> None:
     """MembersError for what would stand against every member alike: that is no member's fault."""
     uuid_of(writing.cluster.uuid, "cluster")
     if writing.cluster.voter(writing.me) is None:
-        raise MembersError(f"node {writing.me} is bound to no voter's line: it has no ring")
+        raise MembersError(f"node {writing.me} is not a voter, so it has no commit ring")
     area_layout(writing.state)
     size = len(payload_of(writing.entry))
     if size > rings.PAYLOAD_BYTES_MAX:
-        raise MembersError(f"array {writing.state.name}: its state of {size} bytes fits no record")
+        raise MembersError(
+            f"array {writing.state.name}: its state of {size} bytes is too large for a commit "
+            "record"
+        )
     for member in writing.state.writable:
         project(writing.state, writing.entry.stamp, member, writing.now_s)
 
@@ -192,7 +195,7 @@ def _settle(
     if header is not None and header.cluster_uuid != cluster:
         header = None
     if header is not None and header.area != area_layout(state):
-        raise MembersError(f"{path}: its cluster area {header.area} is not that of the array")
+        raise MembersError(f"{path}: its cluster area {header.area} does not match the array's")
     if header is None:
         header = _fresh_header(member, writing)
         guarded = standing.superblock is not None and standing.superblock.guarded
@@ -237,8 +240,8 @@ def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) ->
     if superblock is not None and superblock.events > writing.entry.stamp.events:
         raise NewerFoundError(
             f"{path}: its superblock has events {superblock.events}, newer than the commit "
-            f"{writing.entry.stamp.events} to be written: this cluster has forgotten commits "
-            "(state directories put back from old copies? docs/INSTALL.md, Hosts that are replaced)"
+            f"{writing.entry.stamp.events} to be written: this cluster has lost commits (were "
+            "state directories restored from backups? See docs/TROUBLESHOOTING.md, Lost quorum)"
         )
 
 
@@ -256,8 +259,8 @@ def _refuse_old_copy(
         newest = max(newest, Stamp(*read_member(path).newest_at))
     if newest < least:
         raise OldCopyError(
-            f"{path}: the newest commit on it (events {newest.events}) is older than what was "
-            f"written to it before (events {least.events}): an old copy"
+            f"{path} is an old copy: its newest commit has events {newest.events}, expected at "
+            f"least {least.events}"
         )
 
 
@@ -401,7 +404,7 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
             block = reader.read(at, BLOCK)
             own.write(at, block)
             if reader.read(at, BLOCK) != block:
-                return f"{path}: what was written at byte {at} does not read back"
+                return f"{path}: read-back verification failed at byte {at}"
     except (MembersError, MetadataError) as error:
         return str(error)
     return ""

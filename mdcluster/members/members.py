@@ -28,6 +28,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
@@ -54,7 +55,7 @@ from mdcluster.metadata.scan import read_member
 from mdcluster.workers import AccessLateError, Workers
 
 MARKED_OPS_MAX = 64
-ONE_NAME = "name it by a path that all nodes have for it, see /dev/disk/by-id"
+ONE_NAME = "use a path that is the same on all nodes, see /dev/disk/by-id"
 Written = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, str], ...]]
 
 
@@ -106,7 +107,7 @@ class Members:
         for entry in self._entries().values():
             if isinstance(entry.state, ClusterState):
                 return entry.state
-        raise MembersError("this cluster has no identity yet: no commit of its voters is known")
+        raise MembersError("the cluster has not been bootstrapped yet; start all voters")
 
     def arrays(self) -> tuple[ArrayState, ...]:
         """The arrays of the cluster, as this node knows them."""
@@ -259,7 +260,10 @@ class Members:
             return str(error)
         if found == adopt:
             return ""
-        return f"{adopt.state.name}: its members have changed since, or differ here; try again"
+        return (
+            f"{adopt.state.name}: its members have changed since they were read, or differ on "
+            "this node; try again"
+        )
 
     # --- WriteNonces, DropNonces ------------------------------------------------------------
 
@@ -303,10 +307,11 @@ class Members:
         for member, seen in zip(members, looks, strict=True):
             known = state.member(member.device) or state.former(member.device)
             if seen.block_bytes > block_bytes and not known:
-                return (
-                    f"{seen.path} has blocks of {seen.block_bytes} bytes, those of the array have "
-                    f"{block_bytes}: file systems and partition tables in it may not be found any "
-                    "more; use --force if they were made for such blocks"
+                return Reason(
+                    Code.NEEDS_FORCE,
+                    f"{seen.path} has blocks of {seen.block_bytes} bytes, but the array has "
+                    f"{block_bytes}: its file systems and partition tables may become "
+                    "unreadable; use --force if they support the larger block size",
                 )
         return ""
 
@@ -314,7 +319,9 @@ class Members:
         """Which device another change is just taking ('' for none): no superblock tells it yet."""
         taken = self._marking | {one.identity for one in self._marks if not one.hold.released}
         busy = next((seen.path for seen in looks if seen.identity in taken), "")
-        return busy and f"{busy}: Device or resource busy (it is just being taken into an array)"
+        return busy and Reason(
+            Code.BUSY, f"{busy}: Device or resource busy (it is being added to an array)"
+        )
 
     async def _mark_all(
         self, op: int, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
@@ -385,7 +392,7 @@ class Members:
         seen = [one for one in looks if one.left_by == (array, device)]
         if len(seen) != 1:
             found = " and ".join(one.path for one in seen) or f"none of {len(looks)} devices"
-            return f"{path}: {found} of the writer's node is the device of that superblock"
+            return f"{path}: {found} on the writer has that superblock"
         if why := self._not_to_erase(seen[0], array, device, force):
             return why
         call = partial(erase, seen[0], self._gate.check)
@@ -396,7 +403,7 @@ class Members:
 
     def _not_to_erase(self, seen: Look, array: ArrayId, device: DeviceId, force: bool) -> str:
         if seen.nonce in [one.nonce for one in self._marks]:
-            return f"{seen.path} is just being taken into an array"
+            return Reason(Code.BUSY, f"{seen.path} is being added to an array")
         known = self.arrays()
         if problem := erase_problem(device, seen.path, known):
             return problem
@@ -405,8 +412,11 @@ class Members:
         ours |= header is not None and str(header.cluster_uuid) == self._cluster_uuid()
         if ours or force:
             return ""
-        owner = f"cluster {header.cluster_name}" if header is not None else "a cluster unknown here"
-        return f"{seen.path} belongs to {owner}; --force if that is no more"
+        owner = f"cluster {header.cluster_name}" if header is not None else "an unknown cluster"
+        return Reason(
+            Code.NEEDS_FORCE,
+            f"{seen.path} belongs to {owner}; use --force only if that cluster no longer exists",
+        )
 
     # --- PrepareDevices ---------------------------------------------------------------------
 
@@ -474,7 +484,7 @@ class Members:
             return ""
         for one in self._marks:
             if one.identity == seen.identity and not one.hold.released:
-                return "" if one.nonce.value == claim.nonce else f"{seen.path} is claimed already"
+                return "" if one.nonce.value == claim.nonce else f"{seen.path} is already claimed"
         try:
             call = partial(_try_hold, seen.path)
             await self.workers.run(seen.path, self._timing.probe_deadline_ms, call)
@@ -504,14 +514,15 @@ class Members:
         hinted = next((one for one in looks if one.path == claim.path), None)
         if hinted is not None and hinted.problem:
             return hinted.problem
-        what = "the nonce that the writer wrote to it" if claim.nonce else "a superblock of it"
+        what = "the writer's identification mark (nonce)" if claim.nonce else "its superblock"
         marks = ((one.path, one.nonce) for one in looks if one.nonce is not None)
         marked = next((path for path, nonce in marks if str(nonce.device) == claim.device), "")
         if marked and not claim.nonce:
             return (
-                f"it was to be {marked}, which has been used for something else since: left alone"
+                f"{marked} was reserved for it but has since been used for something else, so it "
+                "is left untouched"
             )
-        where = f" (it is {claim.path} where it was named)" if claim.path else ""
+        where = f" (given as {claim.path})" if claim.path else ""
         return f"none of {len(looks)} devices here shows {what}{where}"
 
     # --- bitmap slots -----------------------------------------------------------------------
@@ -581,7 +592,8 @@ def _otherwise_named(seen: Look, claim: Claim) -> str:
     if right:
         return ""
     return (
-        f"the writer's host has another disk as {claim.path}, which is {seen.path} here; {ONE_NAME}"
+        f"{claim.path} is a different disk on the writer, known as {seen.path} on this node; "
+        f"{ONE_NAME}"
     )
 
 

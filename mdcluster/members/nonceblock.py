@@ -54,14 +54,14 @@ def plain_problem(nonce: Nonce | None, used_since: bool) -> str:
     taken in). nonce: that of this very claim. used_since: what stands before it has changed."""
     if nonce is None:
         return (
-            "its superblock is that of a plain md array: it was released, or an old copy of it was "
-            "put back; --remove it here, then --add it"
+            "it has the superblock of a plain md array: it was released, or restored from an old "
+            "copy; --remove it, then --add it"
         )
     if not used_since:
         return ""
     return (
-        "mdadm has written to it since it was to be taken in: left alone (docs/INSTALL.md, Members "
-        "and auto-assembly)"
+        "mdadm has written to it since the cluster claimed it, so it is left untouched "
+        "(docs/INSTALL.md, Members and auto-assembly)"
     )
 
 

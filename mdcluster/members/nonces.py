@@ -33,9 +33,7 @@ from mdcluster.metadata.superblock import (
     md_uuid,
 )
 
-_IF_UNWANTED: Final = (
-    "which is stopped; if that is not wanted any more, --zero-superblock its members first"
-)
+_IF_UNWANTED: Final = "that array is stopped; to destroy it, --zero-superblock its members first"
 
 Check = Callable[[], None]
 
@@ -99,8 +97,8 @@ def _exchanged(array: ArrayId, member: NewMember, seen: Look) -> str:
     if (seen.array, seen.device) == (array, member.device):
         return f"{member.path}: {seen.plain}" if seen.plain else ""
     return (
-        f"{member.path} does not show the superblock of that member: it was wiped or "
-        "exchanged; --remove the member, then --add this one"
+        f"{member.path} does not have that member's superblock: it was wiped or exchanged; "
+        "--remove the member, then --add this device"
     )
 
 
@@ -117,7 +115,9 @@ def _taken(
             how = (
                 "; --re-add it, or --remove it first" if present.state is MemberState.FAULTY else ""
             )
-            return f"{member.path} is a member already, {present.state.words}{how}"
+            return Reason(
+                Code.CONFLICT, f"{member.path} is already a member ({present.state.words}){how}"
+            )
         return (
             f"{member.path} is a member of array {other.name} (it is {present.state.words}); "
             + ("--fail and --remove it there first" if other.active else _IF_UNWANTED)
@@ -131,8 +131,7 @@ def _doubt(array: ArrayId, member: NewMember, seen: Look, state: ArrayState | No
         if not _went_on(seen, state):
             return ""  # it was removed from this array and comes back as a new member
         return (
-            f"{member.path} was in use when the members that are in sync now were not: it may have "
-            "newer data than they"
+            f"{member.path} was in use without the current in-sync members: it may have newer data"
         )
     found = ""
     if seen.superblock is not None:
@@ -168,20 +167,20 @@ def mark(seen: Look, array: ArrayId, member: NewMember, check: Check) -> Marked:
     try:
         now = look(path)
         if (now.superblock, now.nonce) != (seen.superblock, seen.nonce):
-            raise MembersError(f"{path} has just been taken for something else")
+            raise MembersError(f"{path} was just claimed by another operation")
         with DeviceReader(path) as reader:
             value = new_value(reader.read(0, NONCE_OFFSET_BYTES))
             nonce = Nonce(uuid_of(array, "array"), uuid_of(member.device, "device"), value)
             before = reader.read(NONCE_OFFSET_BYTES, BLOCK)
             left = decode_nonce(before)
             if left != seen.nonce:  # by another path to the disk, with what stood here
-                raise MembersError(f"{path} has just been taken for something else")
+                raise MembersError(f"{path} was just claimed by another operation")
             if left is not None:
                 before = bytes(BLOCK)  # left behind by a writer that died
             with DeviceWriter(path, check) as writer:
                 writer.write(NONCE_OFFSET_BYTES, encode_nonce(nonce))
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != nonce:
-                raise MembersError(f"{path}: what was written to it does not read back")
+                raise MembersError(f"{path}: read-back verification failed")
     except BaseException:
         held.release()
         raise

@@ -23,11 +23,11 @@ def load_places(path: Path) -> dict[DeviceId, str]:
     try:
         data = json.loads(read_bounded(path, BYTES_MAX))
         if not isinstance(data, dict) or not all(isinstance(x, str) for x in data.values()):
-            raise ValueError("it is no object of paths")
+            raise ValueError("expected a JSON object of paths")
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, RecursionError) as error:
-        log.warning("%s is not used: %s; members are searched instead", path, error)
+        log.warning("ignoring %s: %s; scanning for members instead", path, error)
         return {}
     return {DeviceId(device): place for device, place in data.items()}
 

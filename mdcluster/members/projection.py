@@ -36,7 +36,7 @@ def uuid_of(text: str, what: str) -> UUID:
     try:
         return UUID(text)
     except ValueError:
-        raise MembersError(f"{what} {text!r} is no UUID: it cannot stand on a disk") from None
+        raise MembersError(f"{what} {text!r} is not a UUID") from None
 
 
 def project(

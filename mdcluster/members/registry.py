@@ -137,7 +137,9 @@ class Registry:
             await self._workers.run(str(self._places), self._deadline_ms, save)
             self._kept = known
         except (OSError, AccessLateError) as error:
-            log.warning("where members are is not kept: %s", error)
+            log.warning(
+                "cannot save the member path cache: %s; the next start may rescan devices", error
+            )
 
     async def look(self, path: str, *, probe: bool = True) -> Look:
         """Read one device. Raises nothing."""
@@ -207,8 +209,8 @@ class Registry:
         path = self._paths.get(device)
         if path is None:
             raise MembersError(
-                f"device {device} is not to be found on this node; check its cabling and "
-                f"[driver] members = {list(self._patterns)} in the settings"
+                f"device {device} was not found on this node; check its cabling and [driver] "
+                f"members = {list(self._patterns)} in the settings"
             )
         return path
 

@@ -204,7 +204,7 @@ class Dial:
 
     def _late(self) -> None:
         if self._up_since_s is None:
-            self._note(Refusal(Reason.NO_HELLO, "no HELLO came after the connection was made"))
+            self._note(Refusal(Reason.NO_HELLO, "connected, but received no HELLO"))
             self.close()
 
     def _end(self, reason: str) -> None:

@@ -55,7 +55,7 @@ class Hello:
         digests = (self.voters_digest, self.timing_digest)
         for text in (self.cluster, self.name, self.boot_id, *digests, self.formed):
             if len(text) > FIELD_MAX_BYTES or not text.isprintable():
-                raise ValueError("a text of HELLO is too long or not printable")
+                raise ValueError("a HELLO field is too long or not printable")
         if not self.cluster or not self.name:
             raise ValueError("cluster and name must not be empty")
         if len(self.node) != 36 or str(uuid.UUID(self.node)) != self.node:
@@ -89,22 +89,22 @@ def hello_frame(greeting: Greeting) -> bytes:
 def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | Refusal:
     """The greeting in a frame, if we (speaking ``versions``) can understand it at all."""
     if len(frame) < _HEAD.size:
-        return Refusal(Reason.GARBAGE, "the first frame is no HELLO")
+        return Refusal(Reason.GARBAGE, "the first frame is not a HELLO")
     kind, magic, low, high = _HEAD.unpack_from(frame)
     if kind != HELLO or magic != MAGIC:
-        return Refusal(Reason.GARBAGE, "the first frame is no HELLO")
+        return Refusal(Reason.GARBAGE, "the first frame is not a HELLO")
     if low > versions[1] or high < versions[0]:
         return Refusal(
             Reason.VERSION,
-            f"protocol versions {low} to {high} meet {versions[0]} to {versions[1]}, none is "
-            "common; upgrade mdcluster on the node with the lower numbers",
+            f"protocol versions {low} to {high} and {versions[0]} to {versions[1]} do not "
+            "overlap; upgrade mdcluster on the node with the lower numbers",
         )
     try:
         greeting = _CODEC.decode_as(Greeting, frame[_HEAD.size :])
     except WireError as bad:
         return Refusal(Reason.GARBAGE, f"HELLO cannot be read: {bad}")
     if greeting.hello.versions != (low, high):
-        return Refusal(Reason.GARBAGE, "HELLO names two ranges of versions")
+        return Refusal(Reason.GARBAGE, "HELLO has conflicting version ranges")
     return greeting
 
 
@@ -117,7 +117,7 @@ def refuse_frame(refusal: Refusal) -> bytes:
 def read_refuse(frame: bytes) -> Refusal:
     """Why a peer refused us, made safe to print."""
     if frame[1:5] != MAGIC:
-        return Refusal(Reason.GARBAGE, "a REFUSE that is none of ours")
+        return Refusal(Reason.GARBAGE, "malformed REFUSE frame")
     text = frame[5 : 5 + TEXT_MAX_BYTES].decode(errors="replace")
     safe = "".join(c if c.isprintable() else "?" for c in text)
     code = safe.partition(":")[0]
@@ -130,14 +130,14 @@ def compare(ours: Hello, theirs: Hello) -> Refusal | None:
     if theirs.cluster != ours.cluster:
         return Refusal(
             Reason.CLUSTER,
-            f"cluster {theirs.cluster!r} (node {theirs.name!r}) meets cluster {ours.cluster!r} "
-            f"(node {ours.name!r})",
+            f"cluster names differ: {theirs.cluster!r} (node {theirs.name!r}) and "
+            f"{ours.cluster!r} (node {ours.name!r})",
         )
     if theirs.formed and ours.formed and theirs.formed != ours.formed:
         return Refusal(
             Reason.FORMED,
-            f"nodes {theirs.name!r} and {ours.name!r} belong to two clusters, formed apart "
-            f"({theirs.formed} and {ours.formed}); each has arrays and a writer of its own",
+            f"nodes {theirs.name!r} and {ours.name!r} belong to separately bootstrapped clusters "
+            f"({theirs.formed} and {ours.formed}), each with its own arrays and writer",
         )
     committed = ours.watchdog_ms is not None and ours.watchdog_ms == theirs.watchdog_ms
     if theirs.timing_digest != ours.timing_digest and not committed:
@@ -149,7 +149,7 @@ def compare(ours: Hello, theirs: Hello) -> Refusal | None:
     if not (theirs.formed or ours.formed) and theirs.voters_digest != ours.voters_digest:
         return Refusal(
             Reason.VOTERS,
-            f"nodes {theirs.name!r} and {ours.name!r} have different voters in clusterips; "
-            "a cluster forms only from the same list everywhere",
+            f"nodes {theirs.name!r} and {ours.name!r} have different voters in clusterips; use "
+            "the same list on all nodes",
         )
     return None

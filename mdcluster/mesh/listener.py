@@ -182,7 +182,7 @@ class Listener:
         self._by_fd[fd] = conn
         self._set_deadline(conn)
         if full:
-            self._refuse(conn, Refusal(Reason.TOO_MANY, "more connections than can be needed"))
+            self._refuse(conn, Refusal(Reason.TOO_MANY, "too many connections"))
 
     def _note_silent_end(self, conn: Accepted, failure: tuple[int, int] | None) -> None:
         """Count what ended without a word we understood, unless it was refused before."""
@@ -190,7 +190,7 @@ class Listener:
             return
         if failure:
             refusal = handshake.explain(*failure, keyed=bool(self.key)) or Refusal(
-                Reason.NOT_ZEROMQ, "no ZeroMQ handshake; this port speaks nothing else"
+                Reason.NOT_ZEROMQ, "no ZeroMQ handshake; this port is only for mdclusterd peers"
             )
         elif self._denied:
             self._denied -= 1  # counted by the ZAP handler

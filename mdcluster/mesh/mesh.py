@@ -100,7 +100,7 @@ class Mesh:
             for index, (host, port) in enumerate(self._line.addresses):
                 self._listeners.append(await self._bind(index, host, port))
             for text in absent_of(self._line.name, [host for host, _ in self.addresses]):
-                self._log.warning("%s: that link stays down until it is", text)
+                self._log.warning("%s; the link stays down until the address is available", text)
         except BaseException:
             await self.stop()
             raise
@@ -234,7 +234,7 @@ class Mesh:
         peer = self.roster.peers.pop(name)
         for link in peer.links:
             if link.session is not None:
-                self._detach(link.session, "the node was taken out of clusterips")
+                self._detach(link.session, "the node was removed from clusterips")
         for task in self._tasks.pop(name):
             task.cancel()
 
@@ -297,7 +297,7 @@ class Mesh:
         for session in list(self.roster.sessions()):
             theirs = session.greeting
             if theirs.hello.node == greeting.hello.node and theirs.instance != greeting.instance:
-                self._detach(session, "the node has started again")
+                self._detach(session, "the node has restarted")
 
     def up(self, session: Session) -> None:
         """A connection is ready; it takes the place of what was there before."""
@@ -305,7 +305,7 @@ class Mesh:
         link = session.link
         self._hand_over(session)
         if link.session is not None:
-            self._detach(link.session, "the node has connected again")
+            self._detach(link.session, "the node has reconnected")
         link.session, link.rtt_us = session, None
         link.changed.set()
         link.note_answered(forget=True)
@@ -362,7 +362,7 @@ class Mesh:
         elif kind == rtt.PONG:
             link.rtt_us = rtt.elapsed_us(frame)
         elif kind != frames.DATA:
-            self.refused(Refusal(Reason.GARBAGE, "a frame of no known kind"), link.peer.line.name)
+            self.refused(Refusal(Reason.GARBAGE, "unknown frame type"), link.peer.line.name)
         elif len(payload) > self.limits.payload_max_bytes:
             self.refused(self._oversize("received", payload), link.peer.line.name)
         else:

@@ -42,18 +42,18 @@ class Reason(enum.StrEnum):
     BY_PEER = "by-peer"  # the peer refused us
 
 
-_SAME_FILE = "clusterips says the same on both, and is read again: mdcadm --reload"
+_SAME_FILE = "clusterips is the same on both nodes and each has run mdcadm --reload"
 _ONE_IDENTITY = (
-    "one of the two daemons is stopped; a host that was cloned starts with an empty state directory"
+    "one of the two daemons is stopped; start a cloned host with an empty state directory"
 )
 _ENDS = {
-    Reason.CLUSTER: "mdcluster.toml has the same cluster name on both: restart the one put right",
-    Reason.VERSION: "both run the same version of mdcluster",
-    Reason.TIMINGS: "mdcluster.toml has the same timings on both: restart the one put right",
+    Reason.CLUSTER: "mdcluster.toml names the same cluster on both; restart the corrected node",
+    Reason.VERSION: "both nodes run compatible versions of mdcluster",
+    Reason.TIMINGS: "mdcluster.toml has the same timings on both; restart the corrected node",
     Reason.VOTERS: _SAME_FILE,
     Reason.FORMED: (
-        "one of them gives up its own cluster: mdcadm --release its arrays, then stop mdclusterd "
-        "there, and start it with an empty state directory"
+        "one node leaves its cluster: mdcadm --release its arrays, stop mdclusterd there, and "
+        "start it with an empty state directory"
     ),
     Reason.NAME: _SAME_FILE,
     Reason.ADDRESS: _SAME_FILE,
@@ -63,7 +63,7 @@ _ENDS = {
     Reason.HANDSHAKE: _SAME_FILE,
     Reason.OWN_UUID: _ONE_IDENTITY,
     Reason.DUPLICATE: _ONE_IDENTITY,
-    Reason.RESOLVE: "/etc/hosts or the name server knows it, or clusterips has its address",
+    Reason.RESOLVE: "/etc/hosts or DNS resolves the name, or clusterips lists an IP address",
 }
 
 
@@ -81,7 +81,7 @@ class Refusal:
     @property
     def ends(self) -> str:
         """Completes "this ends when ..."."""
-        return _ENDS.get(self.theirs or self.reason, "an attempt succeeds")
+        return _ENDS.get(self.theirs or self.reason, "a connection attempt succeeds")
 
 
 class Refusals:
@@ -113,7 +113,7 @@ class Refusals:
         if len(self._said) > REMEMBERED_MAX:
             self._said.popitem(last=False)
         self._log.warning(
-            "%s: refused (%s): %s; further ones are only counted",
+            "%s: refused (%s): %s; repeats are counted but not logged",
             source,
             refusal.reason.value,
             refusal.text,

@@ -48,12 +48,12 @@ async def own_address(host: str, others: Iterable[str]) -> str:
     if not away and any(await asyncio.gather(*map(_is_elsewhere, others))):
         if numeric(host) is not None:
             raise OSError(
-                f"no other node reaches {host}, an address of the loopback: write the real address "
-                "of this host into clusterips"
+                f"other nodes cannot reach the loopback address {host}; put this host's real "
+                "address into clusterips"
             )
         raise OSError(
-            f"host name {host!r} stands for {found[0]} on this host, where no other node reaches "
-            "it: give it its real address in /etc/hosts, or write that into clusterips"
+            f"host name {host!r} resolves to {found[0]} on this host, which other nodes cannot "
+            "reach; put its real address into /etc/hosts or clusterips"
         )
     return (away or found)[0]
 

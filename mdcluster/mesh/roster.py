@@ -306,7 +306,8 @@ class Roster:
             if name != dialled.peer.line.name:
                 return Refusal(
                     Reason.NAME,
-                    f"node {name!r} answers where clusterips has {dialled.peer.line.name!r}",
+                    f"node {name!r} answers at the address that clusterips lists for "
+                    f"{dialled.peer.line.name!r}",
                 )
             link = dialled
         else:
@@ -316,7 +317,8 @@ class Roster:
             if not peer.is_at(host):
                 known = ", ".join(h for h, _ in peer.line.addresses)
                 return Refusal(
-                    Reason.ADDRESS, f"node {name!r} comes from {host}, clusterips has {known}"
+                    Reason.ADDRESS,
+                    f"node {name!r} connects from {host}, but clusterips has {known}",
                 )
             if index >= len(peer.links):
                 return Refusal(

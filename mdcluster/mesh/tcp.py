@@ -81,7 +81,7 @@ def absent_of(name: str, hosts: Sequence[str]) -> list[str]:
     A broken network card must not end the use of the other one.
     """
     absent = [host for host in hosts if not is_here(host)]
-    texts = [f"{host}, an address of node {name!r}, is not one of this host" for host in absent]
+    texts = [f"address {host} of node {name!r} is not configured on this host" for host in absent]
     if texts and len(texts) == len(hosts):
         raise MeshError(texts[0])
     return texts

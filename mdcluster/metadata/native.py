@@ -111,7 +111,7 @@ class Beside:
 def check_features(superblock: Superblock, path: str, *, guarded: bool = False) -> None:
     """UnsupportedError for what an adopted array cannot have. guarded: it may have the bit."""
     if superblock.pad0 or any(superblock.pad3[4:]):  # as for the kernel (md.c, super_1_load)
-        raise UnsupportedError(Where(path), "it has something that only a newer md knows")
+        raise UnsupportedError(Where(path), "the array uses a feature of a newer md")
     known = FEATURE_BITMAP | FEATURE_BAD_BLOCKS
     if superblock.feature_map & FEATURE_BITMAP:
         known |= FEATURE_CLUSTERED
@@ -132,7 +132,7 @@ def read_beside(device: DeviceReader, superblock: Superblock) -> Beside:
             Where(device.path),
             f"the array has blocks of {superblock.block_bytes} bytes, the device of "
             f"{device.block_bytes}",
-            "that cannot be kept",
+            "the cluster cannot preserve that block size",
         )
     dirty, bad = False, 0
     if superblock.feature_map & FEATURE_BITMAP:

@@ -260,7 +260,7 @@ def _cut_short(device: DeviceReader, superblock: Superblock) -> TooSmallError | 
     return TooSmallError(
         Where(device.path, SUPER_OFFSET_BYTES),
         f"device has {device.size_bytes} bytes, its superblock needs {end}",
-        "it was cut short or the superblock was copied from a larger one",
+        "the device was truncated, or the superblock was copied from a larger one",
     )
 
 
@@ -268,7 +268,7 @@ def _other_superblock(device: DeviceReader) -> UnsupportedError | None:
     """Metadata of another version in its place (mdadm super1.c load_super1, super0.c)."""
     for version, offset in other_superblocks(device):
         where = Where(device.path, offset)
-        return UnsupportedError(where, f"md metadata {version}", "only 1.2 is handled")
+        return UnsupportedError(where, f"md metadata {version}", "only 1.2 is supported")
     return None
 
 
@@ -353,22 +353,22 @@ def check_header(
         raise DamagedError(
             where,
             f"cluster area ends at byte {header.area.end_bytes}, data start at {data_start_bytes}",
-            "do not write to this member; its superblock or header is not its own",
+            "do not write to this member; its superblock or header is from another device",
         )
     if superblock is None:
         return
     if header.array_uuid != superblock.set_uuid:
         raise ForeignError(
             where,
-            f"cluster area of array {md_uuid(header.array_uuid)}, "
-            f"the superblock is of {md_uuid(superblock.set_uuid)}",
-            "left over from an earlier array; it does not count",
+            f"cluster area of array {md_uuid(header.array_uuid)}, but superblock of "
+            f"{md_uuid(superblock.set_uuid)}",
+            "left over from an earlier array; it is ignored",
         )
     if header.device_uuid != superblock.device_uuid:
         raise ForeignError(
             where,
-            f"cluster area of device {md_uuid(header.device_uuid)}, "
-            f"the superblock is of {md_uuid(superblock.device_uuid)}",
+            f"cluster area of device {md_uuid(header.device_uuid)}, but superblock of "
+            f"{md_uuid(superblock.device_uuid)}",
             "one of them was copied from another device",
         )
 
@@ -490,7 +490,7 @@ def _unusable(
     if has_failed(newest, superblock) and has_failed(superblock, newest):
         return ForkedError(
             where,
-            f"it and {freshest.path} say of each other that they have failed",
+            f"this member and {freshest.path} mark each other as failed",
             "each may hold writes that the other lacks: keep both, and copy what you need from one "
             "before it is re-added",
         )
@@ -498,20 +498,20 @@ def _unusable(
         return StaleError(
             where,
             f"events {_events(superblock)} are behind {_events(newest)} on {freshest.path}",
-            "its data are out of date; re-add it so that it is copied again",
+            "its data is out of date; re-add it to recover it",
         )
     if has_failed(newest, superblock):
         return StaleError(
             where,
             f"{freshest.path} says this member (number {superblock.dev_number}) has failed",
-            "re-add it so that it is copied again",
+            "re-add it to recover it",
         )
     differing = [name for name in _CONSTANTS if getattr(superblock, name) != getattr(newest, name)]
     if differing:
         return ForeignError(
             where,
-            f"same array UUID as {freshest.path}, but another {', '.join(differing)}",
-            "one of them is of another array or was altered; mdadm would not assemble them",
+            f"same array UUID as {freshest.path}, but a different {', '.join(differing)}",
+            "one of them belongs to another array or was altered; mdadm would not assemble them",
         )
     return None
 

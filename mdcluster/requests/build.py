@@ -57,7 +57,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
-from mdcluster.core.reasons import Code, prefixed, reason_of
+from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.creation import erase_problem
@@ -126,7 +126,7 @@ def look_at(name: str, looks: Looks) -> Look:
     """What stands on this device; RequestError if it cannot be told."""
     seen = looks.get(name)
     if seen is None:
-        raise RequestError(f"{shown(name)} is no absolute path of a device")
+        raise RequestError(f"{shown(name)} is not an absolute device path")
     if seen.problem:
         raise RequestError(seen.problem)
     return seen
@@ -162,7 +162,9 @@ def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Loo
         uuid = uuid_in(args.uuid or "")
         if named := next((s for s in arrays if uuid and uuid_in(s.uuid) == uuid), None):
             raise RequestError(
-                f"{error}; {named.uuid} is called {named.name}{_by_name(named)}"
+                Reason(
+                    Code.NOT_FOUND, f"{error}; {named.uuid} is called {named.name}{_by_name(named)}"
+                )
             ) from None
         if not args.devices:
             raise
@@ -240,7 +242,7 @@ def _add_all(
     devices = [look_at(name, looks) for name in names]
     members = [_new_member(state, seen, new_uuid) for seen in devices]
     if problem := objection(state.uuid, members, devices, arrays, args.force):
-        raise RequestError(prefixed(f"{state.name}: cannot add it", problem))
+        raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
     return [Wish(AddMember(state.uuid, member), args.force) for member in members]
 
 
@@ -288,7 +290,7 @@ def grow(
         )
     if args.raid_disks is None:
         if args.devices:
-            raise RequestError("a size takes no devices: --add them first")
+            raise RequestError("--grow --size cannot add devices; run --add first")
         return (Wish(SetSize(state.uuid, _new_size(args, state)), args.force),)
     if len(set(args.devices)) != len(args.devices):
         raise RequestError("a device is named twice")
@@ -339,7 +341,11 @@ def re_add(
     member = find_member(known, args.device, places.known, seen)
     path = args.device if seen is not None else places.known.get(member.device)
     if path is None:
-        raise RequestError(f"member {member.device} is not to be found on this node: name its path")
+        raise RequestError(
+            Reason(
+                Code.NOT_FOUND, f"member {member.device} was not found on this node; give its path"
+            )
+        )
     return (Wish(ReAddMember(state.uuid, member.device, path), args.force),)
 
 
@@ -356,7 +362,7 @@ def replacement(
         for name in (args.device, args.by)
     )
     if old is None:
-        raise RequestError("no device named that is to be replaced")
+        raise RequestError("no device given to replace")
     return Wish(ReplaceMember(state.uuid, old, by), args.force)
 
 
@@ -405,7 +411,7 @@ def erase(
     """
     seen = look_at(args.device, looks)
     if seen.left_by is None:
-        raise RequestError(f"{seen.path} has nothing of a cluster: it is for mdadm")
+        raise RequestError(f"{seen.path} has no mdcluster metadata; use mdadm --zero-superblock")
     array, device = seen.left_by
     erased = Wish(EraseDevice(array, device, seen.path), args.force)
     state = next((state for state in arrays if state.member(device) is not None), None)
@@ -424,11 +430,13 @@ def _refuse_copy(seen: Look, device: DeviceId, looks: Looks, places: Places) -> 
     known = looks.get(places.present.get(device, ""))
     if known is None:
         raise RequestError(
-            f"{seen.path} is one of several devices that say they are member {device}: "
-            "detach the others first"
+            f"{seen.path} is one of several devices with the UUID of member {device}; detach the "
+            "others first"
         )
     if known.identity != seen.identity:
-        raise RequestError(f"{seen.path} is a copy of {known.path}, which is a member: detach that")
+        raise RequestError(
+            f"{seen.path} is a copy of member {known.path}; detach that member first"
+        )
 
 
 def foreseen(arrays: Sequence[ArrayState], wish: Wish) -> tuple[tuple[ArrayState, ...], str]:
@@ -450,8 +458,8 @@ def in_set(state: ArrayState, word: str) -> list[Member]:
     copies = copies_of(state.layout) if state.level == 10 else 1
     if state.raid_disks % copies or SETS.index(word) >= copies or copies == 1:
         raise RequestError(
-            f"{word} is not meaningful with array {state.name}: only a raid10 has such sets, one "
-            "for each copy, and only if its number of devices is a multiple of that of the copies"
+            f"{word} is not meaningful with array {state.name}: only a raid10 has sets, one per "
+            "copy, and only if its device count is a multiple of its copy count"
         )
     return [m for m in state.members if m.role >= 0 and m.role % copies == SETS.index(word)]
 
@@ -475,7 +483,12 @@ def admit(
     node = find_node(names, there, args.node)
     name = names[node]
     if cluster.named(name) is None:
-        raise RequestError(f"node {shown(name)} is no voter of this cluster: see clusterips")
+        raise RequestError(f"node {shown(name)} is not a voter of this cluster; check clusterips")
     if node not in there:  # else its line could go to what a replaced host was before
-        raise RequestError(f"node {shown(name)} does not answer: start its daemon, then admit it")
+        raise RequestError(
+            Reason(
+                Code.CONFLICT,
+                f"node {shown(name)} does not answer: start its daemon, then admit it",
+            )
+        )
     return Wish(BindVoter(name, node, replace=True))

@@ -118,12 +118,12 @@ def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> 
     problem = problem or taken(name, arrays)
     if args.bitmap != "internal":
         problem = (
-            f"bitmap {shown(args.bitmap)}: an array of a cluster has a write-intent bitmap of its "
-            "own for each node; leave out --bitmap, or say internal"
+            f"bitmap {shown(args.bitmap)}: cluster arrays have an internal write-intent bitmap "
+            "for each node; omit --bitmap, or use internal"
         )
     wanted = args.raid_disks + args.spare_disks
     if not 0 <= args.spare_disks <= MEMBERS_MAX:
-        problem = f"{args.spare_disks} spare devices; it takes 0 to {MEMBERS_MAX}"
+        problem = f"{args.spare_disks} spare devices; expected 0 to {MEMBERS_MAX}"
     elif len(args.devices) > wanted:
         problem = (
             f"you have listed more devices ({len(args.devices)}) than are in the array ({wanted})"
@@ -142,7 +142,7 @@ def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
         return new_uuid()
     uuid = uuid_in(text)
     if uuid is None:
-        raise RequestError(f"{shown(text)} is no UUID: expected 32 hex digits")
+        raise RequestError(f"{shown(text)} is not a UUID: expected 32 hex digits")
     return uuid
 
 
@@ -216,8 +216,8 @@ def _data_offset(wanted: int, least: int) -> int:
     """As wanted, if the cluster's area ends before it."""
     if wanted % 8 or not least <= wanted <= SECTORS_MAX:
         raise RequestError(
-            f"a data offset of {wanted // 2}K: commits and bitmaps need at least {least // 2}K, "
-            "and it is a multiple of 4K"
+            f"invalid data offset of {wanted // 2}K: it must be a multiple of 4K, and the cluster "
+            f"metadata needs at least {least // 2}K"
         )
     return wanted
 

@@ -59,13 +59,13 @@ def differences(
     if isinstance(after, ClusterState):
         old = before.voters if isinstance(before, ClusterState) else ()
         for voter in sorted(set(old) ^ set(after.voters), key=lambda v: (v.name, v.node or "")):
-            now = "is" if voter in after.voters else "is no more"
+            now = "is" if voter in after.voters else "is no longer"
             yield f"voter {voter.name} {now} {names.nodes.get(voter.node or NodeId(''), 'unbound')}"
         if isinstance(before, ClusterState):
             yield from _configuration(before, after)
         known_gone = before.gone if isinstance(before, ClusterState) else ()
         yield from (
-            f"array {names.array(one.array)} is no more"
+            f"array {names.array(one.array)} was removed from the cluster"
             for one in after.gone
             if one not in known_gone
         )
@@ -82,7 +82,7 @@ def differences(
         yield f"{names.device(gone.device)}: {_member(gone)} -> not a member"
     yield from _array_differences(before, after, names)
     if checkpoints:
-        yield from _figure("equal up to", _equal_up_to, before, after)
+        yield from _figure("in sync up to", _equal_up_to, before, after)
 
 
 def _member(member: Member | None) -> str:
@@ -95,12 +95,12 @@ def _member(member: Member | None) -> str:
 def _array_differences(before: ArrayState | None, after: ArrayState, names: Names) -> Iterator[str]:
     figures: dict[str, Figure] = {
         "raid devices": lambda s: s.raid_disks,
-        "used of each member": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
+        "component size": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
         "state": lambda s: "released" if s.released else "started" if s.active else "stopped",
         "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
         "writable": lambda s: "no" if s.readonly else "yes",
         "paused": lambda s: "yes" if s.paused_s else "no",
-        "pass": lambda s: s.sync.kind.value if s.sync else "none",
+        "sync": lambda s: s.sync.kind.value if s.sync else "none",
     }
     for what, figure in figures.items():
         yield from _figure(what, figure, before, after)

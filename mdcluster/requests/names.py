@@ -5,7 +5,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
 from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId
-from mdcluster.core.reasons import Reason
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.devnames import kernel_names, plain_name
 from mdcluster.members.look import Look
 from mdcluster.requests.errors import RequestError
@@ -70,10 +70,15 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     if so_called:
         names = " or ".join(sorted(state.name for state in so_called))
         raise RequestError(
-            f"superblocks of several arrays have the name {shown(text)}: say {names}"
+            f"several arrays have the name {shown(text)} in their superblocks; use {names}"
         )
     names = ", ".join(sorted(state.name for state in known)) or "none"
-    raise RequestError(f"there is no array {shown(text)} in this cluster; its arrays are: {names}")
+    raise RequestError(
+        Reason(
+            Code.NOT_FOUND,
+            f"there is no array {shown(text)} in this cluster; its arrays are: {names}",
+        )
+    )
 
 
 def set_names(set_name: str) -> tuple[str, ...]:
@@ -101,7 +106,9 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
     if found:
         return found
     known = ", ".join(sorted(names.values())) or "none"
-    raise RequestError(f"there is no node {shown(text)} to be seen; the nodes are: {known}")
+    raise RequestError(
+        Reason(Code.NOT_FOUND, f"there is no node {shown(text)}; the known nodes are: {known}")
+    )
 
 
 def find_member(
@@ -125,8 +132,10 @@ def find_member(
         return gone  # it cannot be read any more: its last known place has to do
     why = f": {belongs_to(seen)}" if seen is not None else ""
     if seen is not None and seen.array is not None and uuid_in(seen.array) == uuid_in(state.uuid):
-        why = ": it was, and has been removed; --add it"
-    raise RequestError(f"{shown(text)} is not a member of array {state.name}{why}")
+        why = ": it was removed; use --add"
+    raise RequestError(
+        Reason(Code.NOT_FOUND, f"{shown(text)} is not a member of array {state.name}{why}")
+    )
 
 
 def belongs_to(seen: Look) -> str:

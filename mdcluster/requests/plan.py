@@ -53,14 +53,14 @@ def nothing(names: Names) -> PlanData:
 
 def taken_as_dead(node: str, names: Names) -> PlanData:
     """--fence-ack: no commit by itself, but all that waited for the fencing goes on."""
-    goes_on = f"what waits for {node} to be fenced goes on: its lives end in every array"
+    goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
     return PlanData(
         names.writer,
         (
             ChangePlan(
                 "FenceAck",
-                nodes=(NodePlan(names.writer, (f"takes {node} as fenced, on your word",)),),
-                afterwards=(goes_on, "if it still runs, its late writes destroy data"),
+                nodes=(NodePlan(names.writer, (f"declares {node} fenced, without checking",)),),
+                afterwards=(goes_on, "data may be corrupted if the node can still write"),
             ),
         ),
     )
@@ -68,10 +68,13 @@ def taken_as_dead(node: str, names: Names) -> PlanData:
 
 def read_again(names: Names) -> PlanData:
     """--reload: whether the files are right is known only when they are read."""
-    follow = f"once most voters have read the same clusterips, {names.writer} follows it: one voter"
+    follow = (
+        f"once a majority of voters have loaded the same clusterips, {names.writer} applies it: "
+        "one voter"
+    )
     return PlanData(
         names.writer,
-        (ChangePlan("Reload", afterwards=(f"{follow} after the other is added or removed",)),),
+        (ChangePlan("Reload", afterwards=(f"{follow} at a time is added or removed",)),),
     )
 
 
@@ -98,7 +101,7 @@ def _change(change: Change, outlook: Outlook, names: Names) -> ChangePlan:
         kind,
         first,
         entry,
-        f"{least} of {voters} have stored the entry",
+        f"{least} of {voters} have stored the change",
         tuple(_nodes(outlook, names)),
         _release(change, outlook, names),
         tuple(_afterwards(change, outlook, names)),
@@ -109,14 +112,18 @@ def _hand_over(kind: str, change: HandOver, names: Names) -> ChangePlan:
     target = names.nodes.get(change.target, change.target)
     if target == names.writer:
         return ChangePlan(kind)
-    lets_go = "ends copying after the present window, shuts its gate for good, gives the word"
+    lets_go = "finishes the current resync window, closes its write gate and transfers the role"
     return ChangePlan(
         kind,
-        (NodePlan(names.writer, (lets_go,)), NodePlan(target, ("stands for election",))),
+        (NodePlan(names.writer, (lets_go,)), NodePlan(target, ("starts an election",))),
         (f"writer: {names.writer} -> {target}",),
         f"{len(names.voters) // 2 + 1} of {', '.join(names.voters)} vote for {target}",
-        (NodePlan(target, ("commits every entry again in its own term, then opens its gate",)),),
-        f"done once {target} is writer; a pass goes on at its checkpoint",
+        (
+            NodePlan(
+                target, ("commits the current state in its own term, then opens its write gate",)
+            ),
+        ),
+        f"done once {target} is writer; a running sync resumes at its checkpoint",
     )
 
 
@@ -130,18 +137,18 @@ def _first(change: Change, outlook: Outlook, names: Names) -> Iterator[NodePlan]
         devices = [names.device(change.device)]
     told = ", ".join(devices)
     if outlook.need == Kind.CLAIM:
-        yield NodePlan(names.writer, (f"writes a nonce to {told}",))
-        steps: tuple[str, ...] = (f"finds {told} and reads the nonce back, or it is refused",)
+        yield NodePlan(names.writer, (f"writes an identification mark (nonce) to {told}",))
+        steps: tuple[str, ...] = (f"must find {told} and read the nonce back",)
     elif outlook.need == Kind.STOP:
-        steps = ("stops it in md, or refuses while it is in use there",)
+        steps = ("stops the array, or refuses if it is in use there",)
     elif outlook.need == Kind.READONLY:
-        steps = ("admits no more writes, or refuses while it is in use there",)
+        steps = ("stops accepting writes, or refuses if the array is in use there",)
     elif outlook.need == Kind.ERASE:
-        steps = (f"its gate: takes superblocks and the cluster's blocks off {told}",)
+        steps = (f"erases the superblock and cluster metadata on {told}",)
     elif outlook.need == Kind.OPEN and isinstance(change, ForgetArray):
-        steps = ("finds none of its members, or it is refused",)
+        steps = ("must find none of the array's members",)
     elif outlook.need == Kind.OPEN:
-        steps = ("has every member that is needed (tried just now)",)
+        steps = ("can access every required member (checked just now)",)
     else:
         return
     for life in sorted(outlook.asked, key=names.node):
@@ -161,7 +168,7 @@ def _nodes(outlook: Outlook, names: Names) -> Iterator[NodePlan]:
     count = len(after.writable)
     yield NodePlan(
         names.writer,
-        (f"its gate: the commit in its ring, then {plain}, on {count} member(s)",),
+        (f"writes the commit record, then {plain}, on {count} member(s)",),
     )
     for life in sorted(outlook.must, key=names.node):
         steps = tuple(_md_steps(before, after, life, names))
@@ -180,35 +187,35 @@ def _md_steps(
 def _step(step: md.Step, names: Names) -> str:
     match step:
         case md.Start(state, paths):
-            slot = "with a bitmap slot of its own, writes held until all have it"
-            return f"assemble and run {state.name} of {len(paths)} member(s), {slot}"
+            slot = "with its own bitmap slot; writes wait until all nodes have applied the change"
+            return f"assemble and run {state.name} from {len(paths)} member(s), {slot}"
         case md.Stop():
-            return "stop (done already by then)"
+            return "stop (done while preparing)"
         case md.Fail(_, device):
-            return f"set {names.device(device)} faulty, hold its failed writes"
+            return f"set {names.device(device)} faulty, keep its failed writes blocked"
         case md.Remove(_, device):
             return f"remove {names.device(device)}"
         case md.Add(_, member):
-            what = "as a spare" if member.role < 0 else f"as a write target, role {member.role}"
+            what = "as a spare" if member.role < 0 else f"for recovery, role {member.role}"
             return f"add {names.device(member.device)} {what}"
         case md.TakeIn(_, devices):
-            return f"take in {', '.join(map(names.device, devices))}"
+            return f"mark {', '.join(map(names.device, devices))} in sync"
         case md.RaidDisks(_, raid_disks):
             return f"{raid_disks} raid devices"
         case md.ReadOnly(_, on):
-            return "no write of an application any more (done already)" if on else "writable"
+            return "set read-only (done while preparing)" if on else "writable"
         case md.Size(_, size_sectors, shown_sectors):
             shown = "all" if shown_sectors == size_sectors else f"{shown_sectors * SECTOR // 1024}K"
-            return f"use {size_sectors * SECTOR // 1024}K of each member, show {shown} of it"
+            return f"use {size_sectors * SECTOR // 1024}K of each member, expose {shown} of it"
 
 
 def _release(change: Change, outlook: Outlook, names: Names) -> str:
     must = ", ".join(sorted(map(names.node, outlook.must)))
     if isinstance(change, ReleaseArray):
-        return "done once every member is plain and the cluster has forgotten the array"
+        return "done once every member has a plain md superblock and the array has left the cluster"
     if not must:
         return "done once it is committed"
-    return f"held writes go on, and it is done, once {must} have applied it or are fenced"
+    return f"done, and blocked writes resume, once {must} have applied it or are fenced"
 
 
 def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]:
@@ -219,15 +226,15 @@ def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]
         yield from _of_size(outlook.before, after)
     kind = after.sync.kind if after.sync else needs_sync(after)
     if kind is not None and after.running and after.still:
-        yield f"{kind.value} waits until it is neither paused nor read-only"
+        yield f"{kind.value} waits until the array is neither paused nor read-only"
     elif kind is not None and after.running:
-        yield f"{kind.value} by {names.writer}, window by window, which all others hold"
+        yield f"{kind.value} by {names.writer}; other nodes suspend writes to one window at a time"
 
 
 def _of_size(before: ArrayState, after: ArrayState) -> Iterator[str]:
     if after.size_sectors < before.size_sectors:
         end = f"{array_size_sectors(after) * SECTOR // 1024}K"
-        yield f"what applications have behind the first {end} of the array is out of their reach"
+        yield f"data beyond the first {end} of the array becomes inaccessible"
     if after.former_sectors is not None:
         what = "shown to applications" if after.size_sectors > before.size_sectors else "used by md"
-        yield f"the new size is {what} by a commit of its own"
+        yield f"the new size is {what} after a second commit"

@@ -110,7 +110,7 @@ class Requests:
             return await self._members(verb, args, states_of(self._view()))
         if isinstance(args, NodeArgs) and verb in (Verb.TRANSFER, Verb.ADMIT):
             return (self._node(verb, args),)
-        raise RequestError(f"{verb} proposes nothing")
+        raise RequestError(f"{verb} is not a change")
 
     def _node(self, verb: Verb, args: NodeArgs) -> Wish:
         view = self._view()
@@ -123,7 +123,7 @@ class Requests:
         """Members are found by UUID, so listing a snapshot would start the original."""
         present = await self._devices.present() if listed else {}
         paths = {x.path: present[x.device] for x in listed if x.device and x.device in present}
-        members = await self._devices.look(paths.values())
+        members = await self._devices.look(tuple(paths.values()))
         for path, member in paths.items():
             if all(one.identity != members[member].identity for one in listed):
                 raise RequestError(
@@ -134,15 +134,20 @@ class Requests:
         """MdclusterError tells what stands against one of the members."""
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
-            raise RequestError(f"{shown(bad[0])} is no absolute path of a device")
+            raise RequestError(f"{shown(bad[0])} is not an absolute device path")
         if not 0 < len(paths) <= MEMBERS_MAX:
-            raise RequestError(f"{len(paths)} devices to adopt: name 1 to {MEMBERS_MAX}")
+            raise RequestError(f"{len(paths)} devices to adopt; expected 1 to {MEMBERS_MAX}")
         arrays = {state.uuid: state.name for state in states_of(self._view())}
         looks = (await self._devices.look(paths)).values()
         for seen in looks:
             if seen.array in arrays:
                 name = arrays[seen.array]
-                raise RequestError(f"{seen.path} is of array {name} of this cluster already")
+                raise RequestError(
+                    Reason(
+                        Code.CONFLICT,
+                        f"{seen.path} already belongs to array {name} of this cluster",
+                    )
+                )
         everywhere = [seen.everywhere or seen.path for seen in looks]
         change = await self._devices.adoption(everywhere, args.name, args.force)
         return build.adopted(args, change, states_of(self._view()))
@@ -215,7 +220,7 @@ class Requests:
             return (build.attach(args, arrays, looks),)
         kinds = {Verb.FAIL: build.fail, Verb.REMOVE: build.remove, Verb.READD: build.re_add}
         if verb not in kinds:
-            raise RequestError(f"{verb} takes no member")
+            raise RequestError(f"{verb} does not apply to a member")
         present = await self._devices.present() if args.device in build.KEYWORDS else {}
         return kinds[verb](args, arrays, looks, build.Places(self._known, present))
 

@@ -207,12 +207,12 @@ def _still(state: ArrayState) -> Iterator[Waiting]:
     """Why nothing is copied in it, and what ends that."""
     if state.paused_s:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(state.paused_s))
-        text = f"paused since {since}: nothing is copied, no spare takes over"
-        ends = f"somebody resumes it: mdcadm --resume {state.name}"
+        text = f"paused since {since}: no resync, recovery or spare activation"
+        ends = f"you run mdcadm --resume {state.name}"
         since_ms = max(int(time.time()) - state.paused_s, 0) * 1000
         yield Waiting(state.name, text, since_ms, Cause.PAUSED.value, (), ends)
     if state.readonly:
-        ends = f"somebody says so: mdcadm --readwrite {state.name}"
+        ends = f"you run mdcadm --readwrite {state.name}"
         yield Waiting(state.name, "read-only on every node", 0, Cause.READONLY.value, (), ends)
 
 
@@ -230,14 +230,15 @@ def why(
     found = (*waiting(view), *_unknown(view, owned))
     for link in refused:
         assert link.refusal is not None
-        text, since_ms = f"it and {view.name} do not talk: {link.refusal.text}", link.since_s * 1000
+        text, since_ms = (
+            f"connection with {view.name} refused: {link.refusal.text}",
+            link.since_s * 1000,
+        )
         by, ends = (link.name,), link.refusal.ends
         found = (*found, Waiting(link.name, text, int(since_ms), Cause.REFUSED.value, by, ends))
     for name in strangers:
-        text = (
-            f"the kernel runs {name} as an array of the cluster, of which this node knows nothing"
-        )
-        ends = f"it is stopped (mdadm --stop /dev/{name}), or the node has its state directory back"
+        text = f"the kernel runs cluster array {name}, which this node has no record of"
+        ends = f"you stop it (mdadm --stop /dev/{name}) or restore this node's state directory"
         found = (*found, Waiting(name, text, 0, Cause.UNKNOWN.value, (view.name,), ends))
     if persist_problem:
         cause, ends = Cause.STATE_DIRECTORY.value, WRITABLE
@@ -254,10 +255,13 @@ def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
         if member.cluster == view.cluster.name and member.array not in known:
             found.setdefault(member.array, []).append(member)
     for array, members in sorted(found.items()):
-        text = f"no commit known here is about array {array}, whose members are on this host"
+        text = f"found members of array {array}, which this node has no record of"
         if view.cluster.uuid not in ("", members[0].cluster_uuid):
-            text += f"; they are of an earlier cluster of this name ({members[0].cluster_uuid})"
-        ends = "a voter that knows it is back; or it is taken over: mdcadm --adopt --force"
+            text += f"; they belong to an earlier cluster of this name ({members[0].cluster_uuid})"
+        ends = (
+            "a voter that knows the array returns, or you run mdcadm --adopt --force (corrupts "
+            "data if any host still writes to it)"
+        )
         by = tuple(sorted(member.device for member in members))
         yield Waiting(members[0].array_name, text, 0, Cause.UNKNOWN.value, by, ends)
 

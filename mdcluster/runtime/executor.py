@@ -341,7 +341,9 @@ class Executor:
         try:
             await self._members.drop_nonces(effect.op)
         except FORESEEN as error:
-            log.error("nonces are not taken back: %s", text_of(error))
+            log.error(
+                "cannot remove identification marks (nonces) from the devices: %s", text_of(error)
+            )
 
     async def _unblock(self, effect: Unblock) -> None:
         for device in effect.devices if self._runs(effect.array) else ():
@@ -381,7 +383,7 @@ class Executor:
 
     async def _hold_whole(self, array: ArrayId) -> None:
         """As it was said last: the array may have been started since this was queued."""
-        with self._logged("hold all writes", array):
+        with self._logged("suspend all writes", array):
             if self._runs(array):
                 await self._driver.hold_all(array, self._arrays.holding_all)
 
@@ -440,7 +442,7 @@ class Executor:
         try:
             await self._driver.start_sync(effect.array, effect.kind, effect.position_sectors)
         except FORESEEN as error:
-            log.error("array %s: start the resync: %s", effect.array, text_of(error))
+            log.error("array %s: cannot start the resync: %s", effect.array, text_of(error))
             self._not_started[effect.array] = text_of(error)
 
     def _begin_limit_sync(self, effect: LimitSync) -> None:
@@ -490,7 +492,7 @@ class Executor:
                     hung = True
                     self._feed(Held(effect.array, 0, 0, False, text_of(error), hung))
             except FORESEEN as error:
-                log.error("array %s: stop the resync: %s", effect.array, text_of(error))
+                log.error("array %s: cannot stop the resync: %s", effect.array, text_of(error))
             await asyncio.sleep(again_s)
             again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
         self._not_started.pop(effect.array, None)
@@ -527,7 +529,7 @@ class Executor:
             except AccessLateError as error:
                 if str(error) != told:
                     told = str(error)
-                    log.warning("array %s: %s, tried again until it is done: %s", array, what, told)
+                    log.warning("array %s: cannot %s, retrying: %s", array, what, told)
             except FORESEEN as error:
                 log.error("array %s: %s: %s", array, what, text_of(error))
                 return
@@ -552,9 +554,9 @@ def held_by_failure(status: ArrayStatus) -> str:
     """
     for member in status.members:
         if member.blocked or (member.unacknowledged_errors and not member.faulty):
-            return f"member {member.device} is blocked by a failure that is not released"
+            return f"member {member.device} is blocked until every node has applied its failure"
     if not status.thread_idle:
-        return "an access is being repeated"
+        return "an I/O request is being retried"
     if status.writes_in_flight:
         return f"{status.writes_in_flight} write(s) in flight on remaining members"
     return ""

@@ -223,7 +223,11 @@ class Lane:
         self.dropped += len(self._waiting) - len(kept)
         self._waiting = kept
         if len(kept) > self._lane_max:
-            self._break(LaneFullError(f"{len(kept)} effects wait for the state directory to store"))
+            self._break(
+                LaneFullError(
+                    f"{len(kept)} operations are waiting for a write to the state directory"
+                )
+            )
 
     def _droppable(self, effect: Effect | StartRecord) -> bool:
         return isinstance(effect, Send) and effect.to != self._me

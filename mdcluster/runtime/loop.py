@@ -47,7 +47,7 @@ from mdcluster.core.events import (
 from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import MESSAGES, Advice, Consult, Message, Propose
 from mdcluster.core.model import ArrayId, ClusterState, Entry, Life, NodeId
-from mdcluster.core.reasons import Code
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import NoWatchdog
 from mdcluster.gate import Gate, boottime_ms
@@ -171,8 +171,8 @@ class Runtime:
         await self._lane.close()
         if self.persisting:
             log.error(
-                "the disk of the state directory does not end a write; the directory stays locked "
-                "until this process has ended"
+                "a write to the state directory is hung; the directory stays locked until this "
+                "process exits"
             )
         if self._executor is not None:
             await self._executor.close()
@@ -192,7 +192,7 @@ class Runtime:
         self.gate.shut()
         if self.fault is None:
             self.fault = error
-            log.critical("this node stops: %s", error, exc_info=_unforeseen(error))
+            log.critical("this node is stopping: %s", error, exc_info=_unforeseen(error))
         self._timer.stop()
         self.ended.set()
 
@@ -203,7 +203,7 @@ class Runtime:
         self._pending.append(event)
         if self._stepping:
             if len(self._pending) > PENDING_MAX:
-                self.broken(CoreFaultError(f"more than {PENDING_MAX} events wait for one step"))
+                self.broken(CoreFaultError(f"more than {PENDING_MAX} events are queued"))
             return
         self._step_all()
 
@@ -274,7 +274,12 @@ class Runtime:
         _check_told(event)
         proposal = event.proposal
         if len(self._askers) >= ASKERS_MAX and proposal not in self._askers:
-            raise MdclusterError(f"{ASKERS_MAX} proposals of this node wait already; try later")
+            raise MdclusterError(
+                Reason(
+                    Code.BUSY,
+                    f"{ASKERS_MAX} requests are already queued on this node; try again later",
+                )
+            )
         self._askers.setdefault(proposal, []).append(sink)
         self.feed(event)
 
@@ -384,7 +389,9 @@ def _check_told(event: Asked | Wondered) -> None:
         else:
             CODEC.encode(Consult(0, event.proposal, event.changes, event.force))
     except WireError as bad:
-        raise MdclusterError(f"this cannot be told to the other nodes: {bad}") from None
+        raise MdclusterError(
+            Reason(Code.INVALID, f"cannot send the request to other nodes: {bad}")
+        ) from None
 
 
 def _unforeseen(error: BaseException) -> BaseException | None:

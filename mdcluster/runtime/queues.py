@@ -33,11 +33,11 @@ class Queues:
         waiting = self._work.get(key)
         if waiting is None:
             if len(self._work) >= KEYS_MAX:
-                raise QueueFullError(f"{KEYS_MAX} operations are under way at once")
+                raise QueueFullError(f"{KEYS_MAX} operations are already in progress")
             self._work[key] = deque([work])
             self._tasks[key] = asyncio.create_task(self._run(key))
         elif len(waiting) >= QUEUE_MAX:
-            raise QueueFullError(f"{QUEUE_MAX} operations wait for {key}")
+            raise QueueFullError(f"{QUEUE_MAX} operations are queued for {key}")
         else:
             waiting.append(work)
 

@@ -252,14 +252,14 @@ class StandingArrays:
         one.tries += 1
         if one.tries >= AGAIN_TRIES:
             log.error(
-                "array %s: not set up again after %d tries: %s; stop it and assemble it again",
+                "array %s: cannot restart it after %d tries: %s; stop it and assemble it again",
                 array,
                 one.tries,
                 why,
             )
             return
         delay_s = min(AGAIN_MIN_S * 2 ** min(one.tries - 1, 20), AGAIN_MAX_S)
-        log.error("array %s: not set up again, tried in %g s: %s", array, delay_s, why)
+        log.error("array %s: cannot restart it, retrying in %g s: %s", array, delay_s, why)
         restore = partial(self._restore, array)
         loop = asyncio.get_running_loop()
         one.again = loop.call_later(delay_s, self._put, array, restore)

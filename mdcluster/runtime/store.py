@@ -135,7 +135,7 @@ class Memory:
         changed = old.voted_for is not None and new.voted_for != old.voted_for
         if new.term < old.term or (new.term == old.term and changed):
             raise StoreError(
-                f"the promise of term {new.term} for {new.voted_for} comes after that of term "
+                f"the vote in term {new.term} for {new.voted_for} comes after the vote in term "
                 f"{old.term} for {old.voted_for}"
             )
         self.promise = new
@@ -192,8 +192,8 @@ class Store:
         except FileNotFoundError:
             if not fresh:
                 raise StoreError(
-                    f"{path} is missing, though this node has run before: its promises and "
-                    f"commits are lost. {_mend(state_dir)}"
+                    f"{path} is missing, though this node has run before: its votes and commits "
+                    f"are lost. {_mend(state_dir)}"
                 ) from None
             store = cls(state_dir, Memory(), "")
         else:
@@ -232,7 +232,7 @@ class Store:
             for record in records:
                 memory.take(record)
         except StoreError as bad:  # the core's own rule is broken: this must not go on
-            raise AssertionError(f"asked to forget: {bad}") from None
+            raise AssertionError(f"refusing to roll back stored state: {bad}") from None
         try:
             self._append(records, memory)
         except OSError as error:
@@ -369,8 +369,8 @@ def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
             _refuse_damage(path, data, offset, number)
             _refuse_rotten(path, data, offset)
             torn = (
-                f"{path}: the last write, {len(data) - offset} bytes at byte {offset}, was not "
-                "complete when this node went down; nothing was acknowledged on it, it is cut off"
+                f"{path}: discarding an incomplete last write of {len(data) - offset} bytes at "
+                f"byte {offset}; it was never acknowledged"
             )
             break
         number, payload = found
@@ -379,8 +379,8 @@ def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
         frames += 1
     if frames < BEGINNING:
         raise StoreError(
-            f"{path} is damaged: it was longer, and ends at byte {offset}, before the promise of "
-            f"this node. {_mend(path.parent)}"
+            f"{path} is damaged: it is truncated at byte {offset}, before this node's term and "
+            f"vote. {_mend(path.parent)}"
         )
     return memory, number, offset, torn
 
@@ -389,7 +389,7 @@ def _begin(path: Path, data: bytes) -> tuple[int, int]:
     """The format, if this program reads it, and where the frames begin."""
     head = _HEAD.match(data)
     if head is None:
-        raise StoreError(f"{path} is damaged: it is no journal of mdcluster. {_mend(path.parent)}")
+        raise StoreError(f"{path} is damaged: it is not an mdcluster journal. {_mend(path.parent)}")
     if not FIRST_LEVEL <= int(head[1]) <= FORMAT:
         maker = head[2].decode() if head[2] else "0.1.0"
         raise StoreError(
@@ -430,8 +430,8 @@ def _refuse_damage(path: Path, data: bytes, offset: int, number: int) -> None:
         found = _frame_at(data, place)
         if found is not None and found[0] > number:
             raise StoreError(
-                f"{path} is damaged at byte {offset}: record {found[0]} at byte {place} is whole, "
-                f"what comes before it is not. {_mend(path.parent)}"
+                f"{path} is damaged at byte {offset}, before the intact record {found[0]} at byte "
+                f"{place}. {_mend(path.parent)}"
             )
         place = data.find(MAGIC, place + 1)
 
@@ -449,14 +449,14 @@ def _refuse_rotten(path: Path, data: bytes, offset: int) -> None:
     ends = [*range((offset // SECTOR + 1) * SECTOR, len(data), SECTOR), len(data)]
     if all(any(data[start:end]) for start, end in pairwise([offset, *ends])):
         raise StoreError(
-            f"{path} is damaged: its last record, at byte {offset}, is not what was written. "
+            f"{path} is damaged: its last record, at byte {offset}, is corrupt. "
             f"{_mend(path.parent)}"
         )
 
 
 def _mend(state_dir: Path) -> str:
     return (
-        "It is not replaced, since this node's votes are bound to it: restore it from a backup "
-        f"of {state_dir} taken after this node last ran, or, to join as a new node, move "
-        f"{state_dir} away as a whole and admit the node again (mdcadm --admit)"
+        "It records this node's votes and cannot be regenerated safely. Restore it from a backup "
+        f"of {state_dir} taken after this node last ran, or move all of {state_dir} away and "
+        "admit the node again (mdcadm --admit)"
     )

@@ -103,7 +103,7 @@ def _unpack(data: bytes) -> Any:
         )
         again = msgpack.packb(raw)
     except (ValueError, OverflowError, TypeError) as bad:
-        raise WireError(f"message: no valid msgpack: {bad or type(bad).__name__}") from None
+        raise WireError(f"message: invalid msgpack: {bad or type(bad).__name__}") from None
     if again != data:
-        raise WireError("message: not in its one canonical form")
+        raise WireError("message: not in canonical form")
     return raw

@@ -167,7 +167,7 @@ def test_what_cannot_be_adopted_says_why_and_changes_nothing(tmp_path: Path) -> 
         array = stock(cluster)
         before = [Path(path).read_bytes() for path in array.paths]
         for words, why in (
-            ((array.paths[0],), "1 active members are not named, those of role 1"),
+            ((array.paths[0],), "1 active members were not given (role 1"),
             ((*array.paths, str(cluster.image("empty"))), "no md superblock"),
             ((*array.paths, "/nowhere"), "cannot be opened"),
             ((*array.paths, "relative"), "/relative: cannot be opened"),

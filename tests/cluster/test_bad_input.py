@@ -172,7 +172,7 @@ REFUSED = [
     # of another array: ours, a plain one of mdadm, another cluster's, a damaged one
     (CREATE + "{i0}", 1, ("{i0} is a member of array taken", "--fail and --remove")),
     (CREATE + "{i0} --force", 1, ("{i0} is a member of array taken",)),
-    ("taken --add {i0}", 1, ("{i0} is a member already, in sync",)),
+    ("taken --add {i0}", 1, ("{i0} is already a member (in sync",)),
     (CREATE + "{foreign}", 1, ("{foreign} appears to be part of a raid array (other:home)",)),
     (CREATE + "{cluster}", 1, ("(east:data, of a cluster)", "--force")),
     (CREATE + "{damaged}", 1, ("{damaged} appears to be part of a raid array", "--force")),
@@ -408,7 +408,10 @@ def test_a_copied_state_directory_elsewhere_does_not_start(tmp_path: Path) -> No
         copy.config.write_text(copy.config.read_text().replace("/lock'", "/lock2'"))
         copy.start()
         assert copy.wait_end() == 3
-        words = f"is the state directory of node {original.name}, and this is {copy.name}: it was"
+        words = (
+            f"is a copy of the state directory of node {original.name}, but this node is "
+            f"{copy.name}"
+        )
         assert words in copy.text
         assert cluster.writer() is writer
 

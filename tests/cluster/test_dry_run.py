@@ -52,16 +52,16 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         code, out, _ = said(follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run")
         assert code == 0
         assert f"entry : {images[1]} ({before.members[1].uuid}): in sync, role 1 -> faulty" in out
-        assert out.count("hold its failed writes") == 3
+        assert out.count("keep its failed writes blocked") == 3
         code, out, _ = said(follower, "/dev/md/r", "--add", str(spare), "--dry-run", "--json")
         (result,) = json.loads(out)["results"]
         assert (code, result["state"]) == (0, "planned")
         assert [one["node"] for one in result["plan"]["changes"][0]["nodes"]][1:] == ["a", "b", "c"]
         code, out, _ = said(follower, "--stop", "/dev/md/r", "--dry-run")
-        assert code == 0 and "first : b: stops it in md" in out
+        assert code == 0 and "first : b: stops the array" in out
         code, out, _ = said(follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run")
-        assert code == 0 and "c: md: use 8192K of each member, show 4096K of it" in out
-        assert "behind the first 4096K of the array is out of their reach" in out
+        assert code == 0 and "c: md: use 8192K of each member, expose 4096K of it" in out
+        assert "data beyond the first 4096K of the array becomes inaccessible" in out
         code, out, _ = said(follower, "--transfer", follower.name, "--dry-run")
         assert f"writer: {cluster.writer().name} -> {follower.name}" in out
         assert cluster.detail("r") == before

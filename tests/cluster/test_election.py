@@ -68,7 +68,7 @@ def test_an_orderly_stop_hands_over_and_leaves_no_doubt(tmp_path: Path) -> None:
         cluster.start_all()
         first = cluster.writer()
         assert first.stop() == 0
-        assert "stopped in order" in first.text
+        assert "stopped cleanly" in first.text
         second = cluster.writer(not_=first.name)
         assert second.stop() == 0
         (last,) = cluster.living
@@ -158,7 +158,7 @@ def test_check_prints_the_proof_and_starts_nothing(tmp_path: Path) -> None:
             file.write(f"{socket.gethostbyname(socket.gethostname())}:7001 x\n")
         code, said = refused(daemon.command("--check"))
         assert code == 4
-        assert "no other node reaches 127.0.0.1" in said
+        assert "other nodes cannot reach the loopback address 127.0.0.1" in said
         assert "warning: host name 'nowhere.invalid' cannot be resolved" in said
         assert "warning: y and x both have the address" in said
         assert not daemon.state_dir.exists()
@@ -254,5 +254,5 @@ def test_a_resync_is_as_fast_as_was_said_last(
         writer.config.write_text(text.replace("speed_max_kib = 16\n", ""))
         assert cluster.detail("r").sync is not None
         code, _, err = Said(capsys)(writer, "--reload")
-        assert code == 0 and "changes of log take a restart" in err
+        assert code == 0 and "restart this daemon to apply the changes to log" in err
         cluster.until_in_sync("r")

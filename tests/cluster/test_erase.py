@@ -37,7 +37,7 @@ def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[st
             cluster.change(Verb.REMOVE, "r", str(image))
         follower = next(d for d in cluster.living if d is not cluster.writer())
         code, out, _ = said(follower, ERASE, *map(str, gone), "--dry-run")
-        assert code == 0 and out.count("takes superblocks and the cluster's blocks off") == 2
+        assert code == 0 and out.count("erases the superblock and cluster metadata on ") == 2
         assert all(look(str(image)).superblock for image in gone)
         code, _, err = said(follower, ERASE, *map(str, gone), str(images[1]))
         assert code == IN_USE
@@ -70,7 +70,7 @@ def test_a_stopped_array_goes_with_its_last_copy(
         clone = cluster.image("clone", IMAGE_MIB)
         clone.write_bytes(images[0].read_bytes())
         code, _, err = said(follower, ERASE, str(clone))
-        assert code == IN_USE and f"{clone} is a copy of {images[0]}, which is a member" in err
+        assert code == IN_USE and f"{clone} is a copy of member {images[0]}" in err
         clone.unlink()
 
         assert said(follower, ERASE, named[0])[0] == 0

@@ -140,7 +140,7 @@ def test_an_agent_that_fails_is_told_and_tried_again(cluster: ProofCluster, agen
     ("device", "why"),
     [
         ("/dev/none", "No such file or directory; load its driver"),
-        ("/dev/null", "it is no watchdog"),
+        ("/dev/null", "it is not a watchdog"),
     ],
 )
 def test_without_its_watchdog_a_daemon_does_not_run(tmp_path: Path, device: str, why: str) -> None:

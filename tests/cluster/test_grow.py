@@ -158,7 +158,7 @@ def _grows(cluster: ProofCluster) -> bool:
     try:
         grow(cluster, size_max=True)
     except RefusedError as error:
-        assert "not every node" in str(error)
+        assert "not reached every node" in str(error)
         return False
     return True
 

@@ -52,7 +52,7 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         assert told["a"] == told["b"] == told["c"]
         first, *middle, last = told["a"]
         assert first[1] == ME and first[2].startswith("new array r: raid1")
-        assert any(by == writer.name and "pass: none -> resync" in text for _, by, text in middle)
+        assert any(by == writer.name and "sync: none -> resync" in text for _, by, text in middle)
         assert last[1] == ME and "in sync, role 0 -> faulty" in last[2]
 
         assert mdcadm.main(["/dev/md/r", "--fail", images[1], f"--socket={other.socket}"]) == 1

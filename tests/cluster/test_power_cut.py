@@ -61,7 +61,7 @@ def test_a_disk_that_was_used_for_something_else_since_is_left_alone(tmp_path: P
         before = used.read_bytes()
         for daemon in cluster.daemons.values():
             daemon.start()
-        told = f"it was to be {used}, which has been used for something else since"
+        told = f"{used} was reserved for it but has since been used for something else"
         cluster.until(lambda: told in cluster.why(), "the reason is told")
         cluster.until_running("r", cluster.daemons)
         states = {m.path or str(used): str(m.state) for m in cluster.detail("r").members}

@@ -35,7 +35,7 @@ def test_an_array_of_a_cluster_that_forgot_it_is_told_until_it_is_taken_over(
 
         said = mdcadm(cluster["a"], "--adopt", "--force", *map(str, images))
         assert said.code == 0, said
-        assert "no commit known here" not in mdcadm(cluster["a"], "--why").out
+        assert "found members of" not in mdcadm(cluster["a"], "--why").out
 
 
 def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
@@ -59,10 +59,10 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
         cluster.start_all()
 
         writer = cluster.writer()
-        writer.until_line(lambda line: "forgotten commits" in str(line), "it refuses to write")
+        writer.until_line(lambda line: "lost commits" in str(line), "it refuses to write")
         waiting = json.loads(mdcadm(writer, "--why", "--json").out)["waiting"]
         (told,) = [wait for wait in waiting if wait["cause"] == "superblocks"]
-        assert told["subject"] == "r" and "forgotten commits" in told["reason"]
+        assert told["subject"] == "r" and "lost commits" in told["reason"]
         assert "docs/INSTALL.md" in told["reason"]
 
         for daemon in cluster.daemons.values():
@@ -102,10 +102,13 @@ def test_a_node_that_the_others_refuse_says_why(tmp_path: Path) -> None:
         odd.clusterips = tmp_path / "odd"
         odd.clusterips.write_text(cluster.clusterips.read_text().replace(" a\n", " x\n"))
         odd.start()
-        odd.until_line(lambda line: "where clusterips has 'x'" in str(line), "it is refused")
+        odd.until_line(
+            lambda line: "at the address that clusterips lists for 'x'" in str(line),
+            "it is refused",
+        )
         other.until_line(lambda line: "c: refused (by-peer)" in str(line), "so is the other")
         for asked, name in ((odd, "x"), (other, "c")):
             waiting = json.loads(mdcadm(asked, "--why", "--json").out)["waiting"]
             (told,) = [wait for wait in waiting if wait["cause"] == "refused"]
             assert told["subject"] == name and "node 'a'" in told["reason"]
-            assert "clusterips says the same on both" in told["ends"]
+            assert "clusterips is the same on both" in told["ends"]

@@ -27,8 +27,11 @@ LOG_HEAD = ("time", "level", "on", "event")
 
 def main() -> int:
     """Run the demo; returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m tests.demo", description="a cluster at work")
-    parser.add_argument("--keep", action="store_true", help="leave images, state and settings")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.demo",
+        description="run a three-node cluster through a node failure and a disk failure",
+    )
+    parser.add_argument("--keep", action="store_true", help="keep images, state and settings")
     keep: bool = parser.parse_args().keep
     signal.signal(signal.SIGTERM, _interrupt)
     signal.signal(signal.SIGHUP, _interrupt)
@@ -46,7 +49,7 @@ def _tell(base: Path, view: View) -> int:
         view.failed("\n".join([str(error), *_logs(cluster)]))
         return EXIT_FAILED
     except KeyboardInterrupt:
-        view.failed("interrupted; all daemons were ended")
+        view.failed("interrupted; all daemons were stopped")
         return EXIT_INTERRUPTED
     return 0
 

@@ -86,8 +86,8 @@ class Story:
         met = min(_moment(d.until("node_up")) for d in cluster.daemons.values())
         self.figures.election_s = _moment(chosen) - met
         self.view.note(
-            f"{writer.name} is the writer of term {chosen['term']},"
-            f" {self.figures.election_s:.2f} s after two of them had met"
+            f"{writer.name} is the writer of term {chosen['term']}, {self.figures.election_s:.2f} "
+            "s after two nodes connected"
         )
 
     def create(self) -> Clients:
@@ -100,8 +100,8 @@ class Story:
         found = self.cluster.detail()
         mib = found.array_sectors * SECTOR_BYTES >> 20
         self.view.note(
-            f"{mib} MiB, running on {', '.join(found.running)};"
-            f" its first resync goes at {SPEED_KIB // 1024} MiB/s to last a while"
+            f"{mib} MiB, running on {', '.join(found.running)}; the initial resync is limited to "
+            f"{SPEED_KIB // 1024} MiB/s for this demo"
         )
         clients = Clients(self.cluster.nbd, found.array_sectors)
         self.view.watch(self.cluster, clients)
@@ -115,7 +115,7 @@ class Story:
         load.progress(cluster.daemons)
         reached = feed.wait(
             lambda h: _moved(h) and h.facts["complete_sectors"] >= KILL_AT * h.facts["end_sectors"],
-            "the resync moves on",
+            "the resync makes progress",
         )
         self.view.step(f"kill -9 of the writer, {writer.name}, in mid-resync")
         killed_at_s = time.time()
@@ -138,7 +138,7 @@ class Story:
         """Where the successor goes on: one window before the end of its first one."""
         first = self.cluster.feed.wait(
             lambda h: _moved(h) and h.node == new.name,
-            f"{new.name} goes on with the resync",
+            f"{new.name} resumes the resync",
             since_s,
         )
         start = int(first.facts["complete_sectors"]) - WINDOW_SECTORS
@@ -153,7 +153,9 @@ class Story:
             takeover_s <= TAKEOVER_MAX_S,
             f"a new writer took {takeover_s:.1f} s, more than {TAKEOVER_MAX_S:g} s",
         )
-        check(start <= copied, f"left out: copied to {copied}, continued at {start} sectors")
+        check(
+            start <= copied, f"gap in the resync: copied to {copied}, continued at {start} sectors"
+        )
 
     def _check_copied_once(self, new: Daemon, copied: int, since_s: float) -> None:
         """Add up the windows of the successor, in whatever passes it took."""
@@ -183,7 +185,7 @@ class Story:
         load.progress(cluster.daemons)
         states = _states(cluster.detail(node))
         check(states["disk1"] == "faulty", f"disk1 is not faulty: {states}")
-        self.view.note("disk1 is faulty on every node; writes go on, on disk2 alone")
+        self.view.note("disk1 is faulty on every node; writes continue on disk2")
 
         self._mdadm_like(node, ARRAY, "--remove", str(disk1))
         self._mdadm_like(node, ARRAY, "--add", str(new))
@@ -198,8 +200,8 @@ class Story:
         count = clients.verify()
         self.figures.verified = clients.reads + count
         self.view.note(
-            f"{count} blocks as acknowledged; {clients.writes} writes were,"
-            f" {clients.in_doubt} were cut off by the kill"
+            f"{count} blocks verified; {clients.writes} writes acknowledged, {clients.in_doubt} "
+            "interrupted by the kill"
         )
 
     def stop(self) -> None:
@@ -215,7 +217,7 @@ class Story:
 
     def compare(self, clients: Clients, uuid: str) -> None:
         """The members as they lie there, and what mdadm says about one of them."""
-        self.view.step("compare the legs byte for byte, past all daemons")
+        self.view.step("compare the member images byte for byte")
         legs = [self._disk("disk2"), self._disk("disk3")]
         size = compare_legs(legs, clients.blocks)
         self.view.note(
@@ -227,7 +229,7 @@ class Story:
     def _examine(self, image: Path, uuid: str) -> None:
         mdadm = shutil.which("mdadm") or shutil.which("mdadm", path="/usr/sbin:/sbin")
         if mdadm is None:
-            self.view.step("mdadm is not installed here; it would read these images")
+            self.view.step("mdadm is not installed; skipping mdadm --examine")
             return
         self.view.step(f"mdadm --examine {image.name}")
         done = subprocess.run(
@@ -243,8 +245,8 @@ class Story:
             self.view.note(f"{key:>12} : {said.get(key, '-')}")
         plain = uuid.replace("-", "")
         words = ":".join(plain[at : at + 8] for at in range(0, 32, 8))
-        check(said.get("Array UUID") == words, f"mdadm reads another UUID than {words}")
-        check(said.get("Raid Level") == "raid1", "mdadm reads another level")
+        check(said.get("Array UUID") == words, f"mdadm reports a UUID other than {words}")
+        check(said.get("Raid Level") == "raid1", "mdadm reports a different level")
         check("correct" in said.get("Checksum", ""), "mdadm finds the checksum wrong")
 
     def table(self, clients: Clients) -> list[tuple[str, str]]:
@@ -252,9 +254,9 @@ class Story:
         changes_ms = [1000 * seconds for seconds in self.cluster.changes_s]
         median_ms, max_ms = statistics.median(changes_ms), max(changes_ms)
         return [
-            ("election, from two nodes that met", f"{figures.election_s:.2f} s"),
+            ("election, once two nodes are connected", f"{figures.election_s:.2f} s"),
             (
-                f"state changes by mdadm's commands ({len(changes_ms)})",
+                f"state changes by mdcadm ({len(changes_ms)})",
                 f"median {median_ms:.0f} ms, longest {max_ms:.0f} ms",
             ),
             ("takeover, from kill -9 to a new writer", f"{figures.takeover_s:.2f} s"),
@@ -264,7 +266,7 @@ class Story:
             ),
             ("writes acknowledged", str(clients.writes)),
             ("reads verified", str(figures.verified)),
-            ("longest held write", f"{clients.longest_write_ms / 1000:.2f} s"),
+            ("longest write delay", f"{clients.longest_write_ms / 1000:.2f} s"),
         ]
 
     # --- helpers -------------------------------------------------------------------------

@@ -33,20 +33,20 @@ EVENTS_SHOWN: Final = 5
 BAR_WIDTH: Final = 40
 _WORDS: Final = {
     "committed": "commit {term}.{seq} of {key}",
-    "io_held": "{node} holds its writes: no lease",
+    "io_held": "{node} suspends writes: no lease",
     "io_resumed": "{node} serves writes",
     "member_failed": "a member failed: {why}",
     "node_down": "lost the connection to {node}",
-    "node_evicted": "{node} is taken out",
+    "node_evicted": "{node} is marked for fencing",
     "node_fenced": "{node} is fenced: {how}",
-    "node_reported": "{node} reported what it runs",
+    "node_reported": "{node} reported its arrays",
     "node_suspect": "{node} is silent",
-    "node_up": "{node} is there",
+    "node_up": "{node} is connected",
     "sync_finished": "{sync} of {array} finished",
     "sync_started": "{sync} of {array} begins",
     "writer_changed": "{node} is the writer of term {term}",
     "writer_lost": "no writer: {node} is silent",
-    "writer_stood_down": "stands down: {why}",
+    "writer_stood_down": "steps down: {why}",
 }
 """Events in words; others are shown as kind and facts."""
 
@@ -85,7 +85,7 @@ class Lines:
 
     def table(self, rows: Sequence[tuple[str, str]]) -> None:
         """The end, if it is a good one."""
-        self._line(f"{self.elapsed} s  everything held")
+        self._line(f"{self.elapsed} s  all checks passed")
         width = max(len(what) for what, _ in rows)
         for what, how_much in rows:
             self._line(f"{'':10}{what:<{width}}  {how_much}")
@@ -161,7 +161,7 @@ class Screen(Lines):
 
     def table(self, rows: Sequence[tuple[str, str]]) -> None:
         self._end()
-        self._print(f"{self.elapsed} s  ", ("everything held", "bold green"))
+        self._print(f"{self.elapsed} s  ", ("all checks passed", "bold green"))
         table = Table(show_header=False)
         for row in rows:
             table.add_row(*row)
@@ -268,8 +268,8 @@ def _array(array: MdstatArray) -> Table:
 
 def _work(clients: Clients) -> Text:
     return Text(
-        f"clients: {clients.writes} writes acknowledged, {clients.reads} reads verified,"
-        f" longest held write {clients.longest_write_ms} ms"
+        f"clients: {clients.writes} writes acknowledged, {clients.reads} reads verified, longest "
+        f"write delay {clients.longest_write_ms} ms"
     )
 
 

@@ -87,7 +87,7 @@ def compare_legs(images: Iterable[Path], blocks: Iterable[Block]) -> int:
     """Byte for byte, and every acknowledged block on each; returns the bytes of one leg."""
     legs = list(images)
     found = differences(legs)
-    check(not found, f"the legs differ in {len(found)} blocks: {'; '.join(found[:3])}")
+    check(not found, f"the members differ in {len(found)} blocks: {'; '.join(found[:3])}")
     for leg in legs:
         assert_holds(leg, blocks)
     return superblock(legs[0]).size_sectors * SECTOR_BYTES

@@ -63,7 +63,7 @@ def test_a_daemon_that_would_not_start_is_no_warning(
     assert check(tmp_path, LOCAL, settings) == (0 if there else 7)
     assert ("watchdog /dev/no-watchdog: No such file" in capsys.readouterr().err) != there
     assert check(tmp_path, "127.0.1.1 a\n192.0.2.3 b\n", settings) == (4 if there else 7)
-    assert "no other node reaches 127.0.1.1" in capsys.readouterr().err
+    assert "other nodes cannot reach the loopback address 127.0.1.1" in capsys.readouterr().err
 
 
 def test_an_address_that_this_host_lacks_is_told(
@@ -71,9 +71,9 @@ def test_an_address_that_this_host_lacks_is_told(
 ) -> None:
     """Of several a warning; without any the daemon would not start."""
     assert check(tmp_path, LOCAL.replace(" a", ",192.0.2.1 a")) == 0
-    assert "warning: 192.0.2.1, an address of node 'a', is not one" in capsys.readouterr().err
+    assert "warning: address 192.0.2.1 of node 'a' is not configured" in capsys.readouterr().err
     assert check(tmp_path, "192.0.2.1 a\n192.0.2.3 b\n192.0.2.4 c\n") == 4
-    assert "mdclusterd: 192.0.2.1, an address of node 'a'" in capsys.readouterr().err
+    assert "mdclusterd: address 192.0.2.1 of node 'a'" in capsys.readouterr().err
 
 
 def test_a_clock_that_may_run_too_fast_is_told(
@@ -86,7 +86,7 @@ def test_a_clock_that_may_run_too_fast_is_told(
         path.parent.mkdir(parents=True)
         path.write_text(text)
     assert check(tmp_path, LOCAL) == 0
-    assert "warning: chronyd may change the rate" in capsys.readouterr().err
+    assert "warning: chronyd may slew" in capsys.readouterr().err
     conf.write_text("makestep 1 3\nmaxslewrate 500\n")
     assert check(tmp_path, LOCAL) == 0
     assert not capsys.readouterr().err

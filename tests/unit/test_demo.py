@@ -98,7 +98,7 @@ def test_events_in_words() -> None:
     event = Happening(0.0, "b", "writer_changed", {"node": "5d8e", "term": 3})
     assert words(event, names) == "a is the writer of term 3"
     new = Happening(0.0, "b", "node_up", {"node": "1f00", "name": "c"})
-    assert words(new, names) == "c is there"
+    assert words(new, names) == "c is connected"
     committed = Happening(0.0, "b", "committed", {"key": "77aa", "term": 3, "seq": 4})
     assert words(committed, names) == "commit 3.4 of data"
 

@@ -45,7 +45,7 @@ def test_it_is_open_until_the_last_millisecond_of_the_lease(gate: Gate, clock: C
     gate.check()
     clock.now_ms = 1500
     assert not gate.is_open
-    with pytest.raises(GateShutError, match="term 1 ran out 0 ms ago"):
+    with pytest.raises(GateShutError, match="term 1 expired 0 ms ago"):
         gate.check()
 
 
@@ -59,7 +59,7 @@ def test_a_shut_gate_stays_shut_though_the_lease_would_last(gate: Gate) -> None:
 
 def test_an_older_term_never_opens_it(gate: Gate) -> None:
     gate.open(3, 1500)
-    with pytest.raises(GateShutError, match="term 2 is over"):
+    with pytest.raises(GateShutError, match="cannot open term 2"):
         gate.open(2, 9000)
     gate.shut()
     with pytest.raises(GateShutError):

@@ -137,8 +137,8 @@ def test_a_file_that_the_next_start_would_refuse_is_not_read_again(tmp_path: Pat
     [
         ("127.0.0.1:1 a", "127.0.0.1:1 A", "of this node .* have changed"),
         ("127.0.0.1:1 a", "127.0.0.1:9 a", "of this node .* have changed"),
-        ("127.0.0.1:2 b", "127.0.0.1:9 b", "b runs under another name or address"),
-        ("127.0.0.1:2 b", "127.0.0.1:2 bb", "b runs under another name or address"),
+        ("127.0.0.1:2 b", "127.0.0.1:9 b", "b would be cut off by its new name or address"),
+        ("127.0.0.1:2 b", "127.0.0.1:2 bb", "b would be cut off by its new name or address"),
     ],
 )
 def test_no_living_node_is_cut_off_by_a_reload(
@@ -174,7 +174,7 @@ async def test_what_would_show_with_the_first_dead_host_is_logged_at_the_start(
     fence = Fencing(agent=Agent(tmp_path / "fence_x"))
     place = replace(place, settings=replace(place.settings, fence=fence))
     await Service(place, SystemdNotifier())._warn()
-    assert "fence_x is no program that can be run" in caplog.text
+    assert "fence_x is not an executable program" in caplog.text
 
 
 async def test_a_new_node_feeds_no_watchdog_for_what_a_former_one_left_running(
@@ -191,5 +191,5 @@ async def test_a_new_node_feeds_no_watchdog_for_what_a_former_one_left_running(
     fence = Fencing(watchdog=Path("/dev/null"))
     timing = replace(place.settings.timing, watchdog_ms=10_000)
     place = replace(place, settings=replace(place.settings, fence=fence, timing=timing))
-    with pytest.raises(DriverError, match=r"md_data .* state directory back"):
+    with pytest.raises(DriverError, match=r"md_data.* restore the state directory"):
         await Service(place, SystemdNotifier()).run()

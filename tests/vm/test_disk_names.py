@@ -32,7 +32,7 @@ def test_the_disk_that_was_named_is_taken(lab: Lab) -> None:
     before = {name: digest(image) for name, image in images.items()}
     create = "mdcadm --create /dev/md/data --run -l1 -n2 /dev/mapper/d1 /dev/mapper/d3"
     refused = guest.run(create, check=False)
-    assert refused.rc == 1 and "another disk as /dev/mapper/d1" in refused.err, refused
+    assert refused.rc == 1 and "/dev/mapper/d1 is a different disk" in refused.err, refused
     assert {name: digest(image) for name, image in images.items()} == before
 
     lab.each(tell_wide_names)

@@ -192,7 +192,7 @@ class KernelState:
             silent = [m for m, n in before.items() if _owes(m.dir) and m.dir.answered == n]
             why = self.held_by_failure() or (f"{silent[0].path} does not answer" if silent else "")
             if not why or time.monotonic() >= end_s:
-                return why and f"{why}, and md changes no member before that is over"
+                return why and f"{why}; md cannot change members until that is resolved"
             time.sleep(TRY_S)
 
     @property

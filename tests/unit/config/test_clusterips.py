@@ -67,8 +67,8 @@ def test_the_example_is_valid() -> None:
         ("10.0.0.300", 8, "an octet from 0 to 255, found '300'"),
         ("10.0.0", 1, "four octets"),
         ("10.0.0.08", 8, "write 8"),
-        ("0.0.0.0", 1, "not the address of one host"),
-        ("224.0.0.1", 1, "not the address of one host"),
+        ("0.0.0.0", 1, "not a unicast address"),
+        ("224.0.0.1", 1, "not a unicast address"),
         ("10.0.0.1:0", 10, "a port from 1 to 65535, found '0'"),
         ("10.0.0.1:65536", 10, "a port from 1 to 65535"),
         ("10.0.0.1:", 10, "a port from 1 to 65535, found ''"),
@@ -87,18 +87,18 @@ def test_the_example_is_valid() -> None:
         ("no_underscore", 1, "a host name of letters"),
         ("a..b", 3, "a host name of letters"),
         ("a" * 64, 1, "a host name of letters"),
-        ("10.0.0.1 10.0.0.2", 10, "one node on a line"),
+        ("10.0.0.1 10.0.0.2", 10, "one node per line"),
         ("10.0.0.1 näme", 10, "expected a name"),
-        ("10.0.0.1 spectatr", 10, "too close to option 'spectator'"),
+        ("10.0.0.1 spectatr", 10, "misspelling of option 'spectator'"),
         ("10.0.0.1 a spectatr", 12, "did you mean 'spectator'?"),
         ("10.0.0.1 a prio=3", 12, "expected an option"),
         ("10.0.0.1 priority=1001", 10, "priority=0 to 1000"),
         ("10.0.0.1 priority=", 10, "priority=0 to 1000"),
         ("10.0.0.1 priority=-1", 10, "priority=0 to 1000"),
-        ("10.0.0.1 priority=1 priority=2", 21, "stands here twice"),
+        ("10.0.0.1 priority=1 priority=2", 21, "is listed twice"),
         ("10.0.0.1 spectator=yes", 10, "takes no value"),
-        ("10.0.0.1,10.0.0.1", 10, "stands here twice"),
-        ("127.0.0.1,localhost", 11, "stands here twice"),
+        ("10.0.0.1,10.0.0.1", 10, "is listed twice"),
+        ("127.0.0.1,localhost", 11, "is listed twice"),
         ("10.0.0.1 a\0b", 11, "found the character '\\x00'"),
         ("10.0.0.1 " + "x" * 1100, 1025, "over 1024 characters"),
         (",".join(f"10.0.0.{i}" for i in range(1, 10)), 73, "more than 8 addresses"),
@@ -113,7 +113,7 @@ def test_a_mistake_has_its_column(line: str, place: int, part: str) -> None:
 def test_all_mistakes_at_once() -> None:
     found = mistakes(b"10.0.0.1 a\n10.0.0.1 b\n10.0.0.2 A\n\xc3\xa4\xff\n10.0.0.999:0 c x=1\n")
     assert [text.partition("; give")[0] for text in found] == [
-        "2:1: the address 10.0.0.1 is that of line 1",
+        "2:1: the address 10.0.0.1 is already used on line 1",
         "3:10: the name 'A' is taken by line 1",
         "4:2: expected UTF-8 text, found other bytes",
         "5:12: expected a port from 1 to 65535, found '0'",
@@ -126,7 +126,7 @@ def test_localhost_is_no_second_address(other: str) -> None:
     for first, second in (("localhost", other), (other, "localhost")):
         found = mistakes(f"{first} a\n{second} b\n")
         assert [text.partition(";")[0] for text in found] == [
-            f"2:1: the address {second} is that of line 1"
+            f"2:1: the address {second} is already used on line 1"
         ]
         assert parse_cluster_file(f"{first} a\n{second}:7000 b\n")
     assert parse_cluster_file("127.0.0.1 a\n[::1] b\n")

@@ -121,7 +121,7 @@ def test_the_order_is_file_then_name_then_directory(
 
 def test_a_second_daemon_is_refused_with_the_pid(tmp_path: Path) -> None:
     with StateLock.acquire(tmp_path) as lock:
-        with pytest.raises(StateInUseError, match=f"in use by pid {os.getpid()}:") as caught:
+        with pytest.raises(StateInUseError, match=f"in use by pid {os.getpid()};") as caught:
             StateLock.acquire(tmp_path)
         assert caught.value.pid == os.getpid()
         (tmp_path / LOCK_FILE).write_bytes(b"\xff" * 64)

@@ -158,10 +158,13 @@ def test_directories_follow_the_run_directory_unless_given() -> None:
         ("[fence]\norder = ['agnet']", "not 'agnet', did you mean 'agent'?; found an array"),
         ("[fence]\norder = ['manual']", "not 'manual'; it always comes last"),
         ("[fence]\norder = ['process', 'process']", "expected each provider once"),
-        ("[fence]\norder = 'process'", "fence.order: expected an array of some of reboot, agent"),
+        ("[fence]\norder = 'process'", "fence.order: expected an array chosen from reboot, agent"),
         ("[fence]\norder = ['agent']", '2:1: fence.order names "agent", but there is no'),
         ("[fence]\norder = ['watchdog']", '2:1: fence.order names "watchdog", but there is no'),
-        ("[fence]\norder = ['reboot']", '2:1: fence.order names "reboot", but embedded arrays'),
+        (
+            "[fence]\norder = ['reboot']",
+            '2:1: fence.order names "reboot", but that applies only to the kernel driver',
+        ),
         ("fence = 1", "1:1: expected a section [fence], found an integer, 1"),
         ("[fence]\nagent = 1", "expected a section [fence.agent], found an integer, 1"),
         ("[fence.agent]\nverify = true", "1:2: fence.agent.command is missing"),
@@ -344,7 +347,7 @@ def test_the_order_follows_the_driver_unless_given(
 def test_what_would_prove_nothing_is_refused_for_arrays_of_the_kernel() -> None:
     ((section, key, text),) = mistakes_of(Fencing(None, ("process",)), Timing(), "kernel")
     assert (section, key) == ("fence", "order")
-    assert "says nothing of arrays of the kernel" in text
+    assert "kernel arrays keep running" in text
 
 
 def test_what_is_set_up_is_also_used() -> None:

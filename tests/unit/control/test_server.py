@@ -238,7 +238,7 @@ def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
     with (
         scripted(path, encode(Reply(NO_ID, State.WAITING))) as lines,
         Client(path) as client,
-        pytest.raises(LostError, match="whether the change was made is not known"),
+        pytest.raises(LostError, match="the change may have been made; check mdcadm --history"),
     ):
         client.call(Verb.STOP, StopArgs("p1", "data"), leave)
     assert len(lines) == 1
@@ -476,7 +476,12 @@ async def test_a_handler_that_fails_or_forgets_is_answered_for(path: Path) -> No
     async with serving(path, bad):
         peer = await Peer.of(path)
         for number, (verb, said) in enumerate(
-            (("why", "a reason"), ("status", "a fault in the daemon"), ("mdstat", "no answer")), 1
+            (
+                ("why", "a reason"),
+                ("status", "internal error in the daemon"),
+                ("mdstat", "no answer"),
+            ),
+            1,
         ):
             peer.send(number, verb)
             reply = await peer.receive()
@@ -536,7 +541,7 @@ async def test_a_path_too_long_or_not_writable_is_explained(path: Path) -> None:
     with pytest.raises(SocketInUseError, match="at most 107 bytes"):
         await ControlServer("/tmp/" + "x" * 200, done).start()
     path.write_text("")
-    with pytest.raises(SocketInUseError, match="cannot make"):
+    with pytest.raises(SocketInUseError, match="cannot create"):
         await ControlServer(path / "below.sock", done).start()
 
 

@@ -140,11 +140,11 @@ async def test_a_failure_is_told_and_tried_again_after_pauses_that_grow(
     provider = fence(script("echo 'first line'; echo 'no \x1broute' >&2; exit 1"), clock)
     told = await why(provider)
     assert told == "fence_test could not switch c off: exit code 1 (no ?route)"
-    assert await why(provider) == f"{told}; it is tried again in 2 s"
+    assert await why(provider) == f"{told}; retrying in 2 s"
     assert len(ran(tmp_path)) == 1
     for pause_ms in (2000, 4000, 8000, 16_000, 32_000, 60_000, 60_000):
         clock.now_ms += pause_ms - 1
-        assert await why(provider) == f"{told}; it is tried again in 1 s"
+        assert await why(provider) == f"{told}; retrying in 1 s"
         clock.now_ms += 1
         assert await why(provider) == told
     assert len(ran(tmp_path)) == 8
@@ -173,7 +173,7 @@ async def test_a_host_that_booted_again_is_not_touched(script: Script, tmp_path:
 
 async def test_one_that_hangs_is_killed_with_its_children(script: Script, tmp_path: Path) -> None:
     provider = fence(script("sleep 1000 & echo $! >child; echo $$ >self; wait"), deadline_ms=500)
-    assert "no end within 0.5 s, killed" in await why(provider)
+    assert "timed out after 0.5 s, killed" in await why(provider)
     for name in ("self", "child"):
         _assert_gone(int((tmp_path / name).read_text()))
 
@@ -183,7 +183,7 @@ async def test_one_that_ignores_sigterm_is_killed(
 ) -> None:
     monkeypatch.setattr(program, "TERM_S", 0.2)
     text = "trap '' TERM INT; echo $$ >self; while :; do sleep 0.05; done"
-    assert "no end within 0.5 s" in await why(fence(script(text), deadline_ms=500))
+    assert "timed out after 0.5 s" in await why(fence(script(text), deadline_ms=500))
     _assert_gone(int((tmp_path / "self").read_text()))
 
 

@@ -45,7 +45,7 @@ def test_names_are_those_of_clusterips() -> None:
 
 def test_what_is_named_and_not_there_is_told() -> None:
     (agent,) = absent(parse_settings(AGENT))
-    assert "/usr/sbin/fence_x is no program that can be run" in agent
+    assert "/usr/sbin/fence_x is not an executable program" in agent
     there = AGENT.replace("/usr/sbin/fence_x", "/bin/sh")
     assert not [*absent(Settings()), *absent(parse_settings(there))]
 
@@ -56,7 +56,7 @@ def test_people_are_told_how_a_silent_node_is_fenced() -> None:
     assert "for alpha, beta" in text
     assert "watchdog: its watchdog has reset it: 63555 ms of silence" in text
     assert text.index("process:") < text.index("agent:") < text.index("watchdog:")
-    assert text.endswith("manual: an administrator says so, mdcadm --fence-ack NODE.")
+    assert text.endswith("manual: an administrator runs mdcadm --fence-ack NODE.")
 
 
 @pytest.mark.parametrize(

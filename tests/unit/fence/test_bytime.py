@@ -44,7 +44,7 @@ def test_a_reboot_proves_the_end_of_the_former_boot_once_its_writes_have_landed(
     assert isinstance(by_reboot(TIMING, ask(0), 1 << 60), Waits)
     early = by_reboot(TIMING, ask(0, 5000), 5000 + landed_ms - 7)
     assert isinstance(early, Waits)
-    assert "c has booted again; 7 ms more" in early.why
+    assert "c has rebooted; waiting 7 ms more" in early.why
     assert isinstance(by_reboot(TIMING, ask(0, 5000), 5000 + landed_ms), Confirmed)
 
 

@@ -37,7 +37,7 @@ def test_a_life_that_holds_its_lock_is_not_over(tmp_path: Path) -> None:
     lock = ProcessLock.hold(tmp_path, life("one"))
     said = look(tmp_path, life("one"))
     assert isinstance(said, Waits)
-    assert "lives and holds" in said.why
+    assert "is alive and holds" in said.why
     lock.release()
     assert isinstance(look(tmp_path, life("one")), Confirmed)
 
@@ -81,7 +81,7 @@ def test_no_file_confirms_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize("node", ["../../etc/passwd", "", "47f13322"])
 def test_a_node_that_is_no_uuid_leads_nowhere(tmp_path: Path, node: str) -> None:
     assert isinstance(look(tmp_path, Life(NodeId(node), "one")), Waits)
-    with pytest.raises(LockError, match="no UUID"):
+    with pytest.raises(LockError, match="not a node UUID"):
         ProcessLock.hold(tmp_path, Life(NodeId(node), "one"))
 
 

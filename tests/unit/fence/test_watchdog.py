@@ -102,7 +102,7 @@ async def test_it_is_not_fed_when_the_time_is_over(
     await device.next_feed()
     clock.now_ms = 1500
     await device.no_feed()
-    assert "not fed any more" in caplog.text
+    assert "stopped feeding" in caplog.text
     watchdog.close(stop=False)
     await device.no_feed()
 
@@ -166,7 +166,7 @@ def test_without_a_watchdog_nothing_happens() -> None:
 def test_a_device_that_is_not_there_is_told(tmp_path: Path) -> None:
     with pytest.raises(WatchdogError, match=r"watchdog .*/none: No such file.*softdog"):
         wd.watchdog_of(tmp_path / "none", Timing(watchdog_ms=10_000))
-    with pytest.raises(WatchdogError, match="no character device"):
+    with pytest.raises(WatchdogError, match="not a character device"):
         wd.watchdog_of(tmp_path, Timing(watchdog_ms=10_000))
 
 
@@ -248,7 +248,7 @@ def test_one_that_would_not_do_is_refused(
 
 def test_what_is_no_watchdog_is_refused(tmp_path: Path) -> None:
     device = WatchdogDevice(Path("/dev/null"), 10)
-    with pytest.raises(WatchdogError, match="it is no watchdog"):
+    with pytest.raises(WatchdogError, match="it is not a watchdog"):
         device.set_up()
     device.close(stop=False)
     with pytest.raises(WatchdogError, match="cannot be opened: No such file"):

@@ -179,7 +179,7 @@ def test_the_bitmap_of_a_spare_causes_no_resync(tmp_path: Path) -> None:
 
 
 def test_every_active_member_must_be_named(array: PlainArray) -> None:
-    with pytest.raises(MembersError, match="1 active members are not named, those of role 1"):
+    with pytest.raises(MembersError, match=r"1 active members were not given \(role 1"):
         adopt(array.paths[:1])
 
 
@@ -206,7 +206,7 @@ def test_two_halves_that_went_on_alone(array: PlainArray, behind: int) -> None:
         1,
         lambda one: replace(one, dev_roles=(sb.ROLE_SPARE, 1, *rest), events=plain.EVENTS - behind),
     )
-    with pytest.raises(MembersError, match="say of each other that they have failed"):
+    with pytest.raises(MembersError, match="mark each other as failed"):
         adopt(array.paths)
     assert [member.role for member in adopt(array.paths[1:]).state.members] == [1]
 
@@ -234,7 +234,7 @@ def test_clones_strangers_and_short_devices(array: PlainArray, tmp_path: Path) -
     with pytest.raises(MembersError, match="clone"):
         adopt((*array.paths, str(clone)))
     array.change(1, lambda one: replace(one, set_uuid=UUID(int=9)))
-    with pytest.raises(MembersError, match=r"not of the same array \(set_uuid differs\)"):
+    with pytest.raises(MembersError, match=r"belong to different arrays \(set_uuid differs\)"):
         adopt(array.paths)
     array.change(1, lambda one: one)
     with open(array.paths[1], "r+b") as file:
@@ -260,7 +260,7 @@ def test_what_a_newer_md_has_written(array: PlainArray) -> None:
     with pytest.raises(MetadataError, match="has blocks of 4096 bytes, the device of 512"):
         adopt(array.paths)
     array.change(0, lambda one: replace(one, pad3=struct.pack("<31xB", 1)))
-    with pytest.raises(MetadataError, match="only a newer md knows"):
+    with pytest.raises(MetadataError, match="the array uses a feature of a newer md"):
         adopt(array.paths)
 
 

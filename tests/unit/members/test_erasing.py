@@ -61,7 +61,7 @@ async def test_all_that_makes_it_a_member_goes_and_no_more(tmp_path: Path) -> No
         assert any(before[at : at + length])
         left[at : at + length] = bytes(length)
     assert Path(path).read_bytes() == left
-    assert "is the device of that superblock" in await host.members.erase(ARRAY, GONE, path, True)
+    assert "writer has that superblock" in await host.members.erase(ARRAY, GONE, path, True)
 
 
 @compares
@@ -104,7 +104,9 @@ async def test_one_of_another_cluster_only_by_force(tmp_path: Path) -> None:
     state = replace(cluster.state, uuid=str(UUID(int=0xC2)), name="other")
     other.knows(replace(cluster, state=state))
     why = await other.members.erase(ARRAY, GONE, path, False)
-    assert why == f"{path} belongs to cluster lab; --force if that is no more"
+    assert (
+        why == f"{path} belongs to cluster lab; use --force only if that cluster no longer exists"
+    )
     assert await other.members.erase(ARRAY, GONE, path, True) == ""
 
 
@@ -113,7 +115,7 @@ async def test_what_is_just_being_taken_and_a_clone_stay(tmp_path: Path) -> None
     path = await removed(host, tmp_path)
     new = kit.new_member(path, 7, -1)
     assert (await host.members.write_nonces(9, ARRAY, [new], True))[0] == ""
-    assert "just being taken" in await host.members.erase(ARRAY, GONE, path, True)
+    assert "being added to" in await host.members.erase(ARRAY, GONE, path, True)
     assert await host.members.drop_nonces(9) == ""
     shutil.copy(path, tmp_path / "clone")
     why = await host.members.erase(ARRAY, GONE, path, False)
@@ -142,7 +144,7 @@ async def test_not_without_the_gate_nor_what_has_changed(tmp_path: Path) -> None
     path = await removed(host, tmp_path)
     seen, before = look(path), Path(path).read_bytes()
     host.gate.shut()
-    assert "the gate is shut" in await host.members.erase(ARRAY, GONE, path, False)
+    assert "not the writer" in await host.members.erase(ARRAY, GONE, path, False)
     with pytest.raises(GateShutError):
         erase(seen, host.gate.check)
     assert Path(path).read_bytes() == before

@@ -307,7 +307,7 @@ async def test_an_older_commit_never_replaces_a_newer_superblock(
     await later.members.write_superblocks(entry(state, 2, term=5))
     late = Host(tmp_path)
     late.knows(entry(state))
-    with pytest.raises(MembersError, match=r"this cluster has forgotten commits"):
+    with pytest.raises(MembersError, match=r"this cluster has lost commits"):
         await late.members.write_superblocks(entry(state, 4))
     assert superblock(pair[0]).events == Stamp(5, 2).events
 
@@ -454,7 +454,7 @@ async def test_a_re_add_is_of_the_very_member(
         claim = Claim(again.device, again.path, dict(nonces)[again.device])
         assert (await host.members.prepare([claim])).missing == ()
         ((_, why),) = (await host.members.prepare([claim], named=True)).missing
-        assert f"another disk as {again.path}, which is {pair[1]} here" in why
+        assert f"{again.path} is a different disk on the writer, known as {pair[1]}" in why
         await host.members.drop_nonces(4)
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))
     problem, _ = await host.members.write_nonces(5, ARRAY, [member], True)
@@ -536,7 +536,7 @@ async def test_but_never_on_a_device_that_was_used_for_something_else_since(
         written, failed = await asked.members.write_superblocks(made)
         assert written == (kit.device(0),) and len(failed) == 1
     found = await again.members.prepare([Claim(kit.device(1), "", b"")])
-    assert "used for something else since" in found.missing[0][1]
+    assert "since been used for something else" in found.missing[0][1]
     assert Path(pair[1]).read_bytes() == before
 
 
@@ -571,7 +571,7 @@ async def test_what_has_been_taken_since_it_was_looked_at_is_not_marked(
     seen, member = look(pair[0]), kit.new_member(pair[0], 0, 0)
     await host.create(kit.creation(*pair))
     before = Path(pair[0]).read_bytes()
-    with pytest.raises(MembersError, match="has just been taken for something else"):
+    with pytest.raises(MembersError, match="was just claimed by another operation"):
         mark(seen, OTHER, member, host.gate.check)
     assert Path(pair[0]).read_bytes() == before
 
@@ -585,7 +585,7 @@ def test_two_paths_to_one_disk_leave_it_as_it_was(
     seen, check = look(disk), host.gate.check
     first = mark(seen, ARRAY, kit.new_member(disk, 0, 0), check)
     monkeypatch.setattr("mdcluster.members.nonces.look", lambda _: seen)
-    with pytest.raises(MembersError, match="has just been taken for something else"):
+    with pytest.raises(MembersError, match="was just claimed by another operation"):
         mark(seen, ARRAY, kit.new_member(disk, 1, 1), check)
     unmark(first, check)
     assert block(disk, NONCE_OFFSET_BYTES) == theirs
@@ -616,7 +616,7 @@ async def test_what_went_on_without_the_members_needs_force(
     state = await host.create(kit.creation(*pair, clean=True))
     failed = after(state, FailMember(ARRAY, kit.device(1), "EIO"))
     await host.members.write_superblocks(entry(failed, 4))
-    for number, why in ((0, "it may have newer data than they"), (1, "")):
+    for number, why in ((0, "it may have newer data"), (1, "")):
         left = replace(state, members=(state.members[1 - number],))
         new = replace(kit.new_member(pair[number], number, -1), device=kit.device(7))
         told = objection(ARRAY, (new,), (look(pair[number]),), (left,), False)
@@ -633,7 +633,7 @@ async def test_a_new_member_with_larger_blocks_needs_force(
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
     monkeypatch.setattr("mdcluster.metadata.device.DeviceReader.block_bytes", sizes)
     problem, _ = await host.members.write_nonces(2, ARRAY, (new,), False)
-    assert "has blocks of 4096 bytes, those of the array have 512" in problem
+    assert "has blocks of 4096 bytes, but the array has 512" in problem
     assert (await host.members.write_nonces(2, ARRAY, (new,), True))[0] == ""
 
 
@@ -651,7 +651,7 @@ async def test_a_raid_member_needs_force_and_one_of_ours_is_refused_even_so(
 
 async def test_a_shut_gate_marks_nothing(host: Host, pair: tuple[str, str]) -> None:
     host.gate.shut()
-    assert "gate is shut" in await refusal(host, *pair)
+    assert "not the writer" in await refusal(host, *pair)
     assert not any(any(block(path, 0, kit.SIZE_BYTES)) for path in pair)
 
 
@@ -777,7 +777,7 @@ async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str])
     for path in pair:
         assert [any(block(path, at)) for at in offsets] == [True, False, True]
     host.gate.shut()
-    assert "gate is shut" in await host.members.zero_slot(state, 2)
+    assert "not the writer" in await host.members.zero_slot(state, 2)
     assert any(block(pair[0], offsets[2]))
     assert await host.members.clear_own_slot(state, 2) == ""
     assert not any(block(pair[0], offsets[2]))
@@ -798,7 +798,7 @@ async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[s
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
     os.unlink(pair[1])
     assert "b" in await host.members.probe(state, kit.device(1))
-    assert "not to be found" in await host.members.probe(state, kit.device(7))
+    assert "found on this node" in await host.members.probe(state, kit.device(7))
 
 
 async def test_a_hanging_device_delays_only_itself(

@@ -107,7 +107,7 @@ def test_the_position_is_in_mds_own_unit(
 
 def test_an_id_that_is_no_uuid_is_refused() -> None:
     state = kit.after(None, kit.creation("/a", "/b"))
-    with pytest.raises(MembersError, match="no UUID"):
+    with pytest.raises(MembersError, match="not a UUID"):
         project(replace(state, uuid=type(state.uuid)("a0")), STAMP, state.members[0], 7)
 
 

@@ -134,7 +134,7 @@ async def test_where_members_were_is_known_after_a_restart(tmp_path: Path) -> No
     assert await after.find(kit.device(0)) == f"{disks}/a"
     for damage in ("{", "[1]", '{"a": 1}', "\0", "[" * 100_000):
         kept.write_text(damage)
-        with pytest.raises(MembersError, match="not to be found"):
+        with pytest.raises(MembersError, match="not found"):
             await Registry([], Workers(), 1000, places=kept).find(kit.device(0))
 
 
@@ -175,7 +175,7 @@ async def test_what_is_not_there_is_not_looked_for_all_the_time(
 
     monkeypatch.setattr("mdcluster.members.registry.look", count)
     for _ in range(3):
-        with pytest.raises(MembersError, match="not to be found on this node"):
+        with pytest.raises(MembersError, match="not found on this node"):
             await places.find(kit.device(5))
     assert len(looked) == 1
 

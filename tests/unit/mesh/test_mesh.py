@@ -292,7 +292,7 @@ async def test_addresses_that_cannot_be_bound() -> None:
         a = await lab.node(1)
         with pytest.raises(MeshError, match=rf"127\.0\.0\.1:{a.ports[0]} of node 'n2'.*in use"):
             await lab.node(2, ports=a.ports)
-        with pytest.raises(MeshError, match=r"192\.0\.2\.1, .* is not one of this host"):
+        with pytest.raises(MeshError, match=r"192\.0\.2\.1, .* is not configured on this host"):
             await lab.node(3, hosts=("192.0.2.1", "198.51.100.1"))
         with pytest.raises(MeshError, match="cannot be resolved"):
             await lab.node(4, hosts=("no.such.host.invalid",))
@@ -302,7 +302,7 @@ async def test_a_host_without_its_second_network_card_uses_the_first() -> None:
     hosts = ("192.0.2.1", "127.0.0.1")
     async with laboratory() as lab:
         a, b = await lab.node(1, hosts=hosts), await lab.node(2, hosts=("127.0.0.2", "127.0.0.1"))
-        assert a.warnings("192.0.2.1, an address of node 'n1', is not one of this host")
+        assert a.warnings("address 192.0.2.1 of node 'n1' is not configured on this host")
         await lab.meet(a, b)
         assert [link.state is LinkState.UP for link in b.mesh.links()] == [False, True]
 
@@ -396,9 +396,11 @@ async def test_the_loopback_is_no_address_for_others(
     assert await own_address("beta", ["alpha"]) == "192.0.2.2"
     assert await own_address("alpha", ["second", "127.0.0.1"]) == "127.0.1.1"
     for other in ("beta", "192.0.2.2", "nobody"):
-        with pytest.raises(OSError, match=r"'alpha' stands for 127\.0\.1\.1 .*/etc/hosts"):
+        with pytest.raises(OSError, match=r"'alpha' resolves to 127\.0\.1\.1 .*/etc/hosts"):
             await own_address("alpha", ["second", other])
-        with pytest.raises(OSError, match=r"no other node reaches 127\.0\.1\.1"):
+        with pytest.raises(
+            OSError, match=r"other nodes cannot reach the loopback address 127\.0\.1\.1"
+        ):
             await own_address("127.0.1.1", ["second", other])
 
 

@@ -205,7 +205,7 @@ async def test_two_clusters_formed_apart_do_not_become_one() -> None:
         await eventually(lambda: a.count("formed") and b.count("by-peer"), "refused")
         refusal = b.mesh.links()[0].refusal
         assert refusal is not None
-        assert "formed apart" in refusal.text
+        assert "separately bootstrapped" in refusal.text
         assert "empty state directory" in refusal.ends
         assert not a.ups
         a.mesh.update(hello(1, formed=uuid_of(91)))
@@ -247,7 +247,7 @@ async def test_another_name_than_the_line_says() -> None:
         c = await lab.node(9)
         c.mesh.reload([b.line])
         b.mesh.reload([a.line, Line("n5", c.mesh.addresses)])
-        text = "node 'n9' answers where clusterips has 'n5'"
+        text = "node 'n9' answers at the address that clusterips lists for 'n5'"
         await eventually(lambda: b.warnings(text) and c.count("by-peer") >= 2)
         assert "refused us: name: node 'n9'" in str(c.mesh.links()[0].refusal)
         assert b.mesh.links()[1].refusal
@@ -261,7 +261,9 @@ async def test_a_known_name_from_another_address() -> None:
         c.mesh.reload([b.line])
         b.mesh.reload([a.line, Line("n9", (("127.0.0.4", c.ports[0]),))])
         await eventually(lambda: b.count("address") >= 2 and c.count("by-peer") >= 2)
-        assert len(b.warnings("node 'n9' comes from 127.0.0.3, clusterips has 127.0.0.4")) == 1
+        assert (
+            len(b.warnings("node 'n9' connects from 127.0.0.3, but clusterips has 127.0.0.4")) == 1
+        )
         c.mesh.reload([])
 
 
@@ -305,7 +307,7 @@ async def test_a_later_start_replaces_the_earlier(number: int) -> None:
         await eventually(lambda: second.sees(b) and b.sees(second) and b.ups[-1].boot_count == 2)
         assert len(b.downs) == 1
         if number < 5:
-            assert b.downs[0] == (first.me.node, "the node has started again")
+            assert b.downs[0] == (first.me.node, "the node has restarted")
             await eventually(lambda: first.count("by-peer") >= 2, "the earlier is turned away")
             assert b.sees(second)
 
@@ -427,7 +429,7 @@ async def test_a_connection_lost_on_one_side_only_is_replaced() -> None:
             assert (await answer(sock))[:1] == frames.HELLO
             sock.send(b"\x02")
             await eventually(lambda: b.downs)
-            assert b.downs == [(a.me.node, "the node has connected again")]
+            assert b.downs == [(a.me.node, "the node has reconnected")]
         await eventually(lambda: len(a.ups) >= 2 and a.sees(b) and b.sees(a))
         assert not b.count("duplicate")
         await eventually(lambda: established(a, b) == 1)

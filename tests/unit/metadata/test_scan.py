@@ -95,7 +95,7 @@ def test_a_member_that_differs_from_the_others(pair: Images) -> None:
     pair.change(1, lambda one: replace(one, level=10, layout=layout.RAID10_NEAR2))
     (problem,) = the_array(pair).outdated
     assert isinstance(problem, ForeignError)
-    assert f"same array UUID as {pair.paths[0]}, but another level, layout" in str(problem)
+    assert f"same array UUID as {pair.paths[0]}, but a different level, layout" in str(problem)
     assert [member.path for member in the_array(pair).usable] == [pair.paths[0]]
 
 
@@ -156,7 +156,7 @@ def test_a_device_cut_short(pair: Images) -> None:
         file.truncate(8 << 20)
     problem = the_problem(pair)
     assert isinstance(problem, TooSmallError)
-    assert "it was cut short" in str(problem)
+    assert "the device was truncated," in str(problem)
     (member,) = the_array(pair).damaged
     assert (member.superblock, member.cut_short) == (None, pair.superblocks[0])
 
@@ -188,7 +188,7 @@ def test_other_metadata_versions_are_named(tmp_path: Path, version: str, offset:
     path.write_bytes(raw)
     (problem,) = scan.scan([str(path)]).problems
     assert isinstance(problem, UnsupportedError)
-    assert f"md metadata {version}; only 1.2 is handled" in str(problem)
+    assert f"md metadata {version}; only 1.2 is supported" in str(problem)
 
 
 def test_empty_small_and_absent_devices(tmp_path: Path) -> None:

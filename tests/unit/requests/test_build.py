@@ -134,7 +134,7 @@ def test_own_sizes_and_names() -> None:
         ({"devices": (A, A)}, "/dev/a is named twice"),
         ({"devices": ("missing", "missing")}, "no real devices"),
         ({"devices": (A, B, "missing"), "spare_disks": 1}, "a spare cannot be missing"),
-        ({"devices": (A, "sdb")}, "sdb is no absolute path"),
+        ({"devices": (A, "sdb")}, "sdb is not an absolute device path"),
         ({"level": 5}, "level 5 is not supported"),
         ({"level": 10, "layout": 0x201}, "far is not supported"),
         ({"level": 10, "chunk_sectors": 7}, "power of two"),
@@ -142,7 +142,7 @@ def test_own_sizes_and_names() -> None:
         ({"name": "a/b"}, "letters, digits"),
         ({"name": "x" * 33}, "1 to 32 characters"),
         ({"bitmap": "none"}, "write-intent bitmap"),
-        ({"uuid": "1234"}, "1234 is no UUID"),
+        ({"uuid": "1234"}, "1234 is not a UUID"),
         ({"raid_disks": -1}, "listed more devices"),
         ({"size_sectors": 1 << 40}, "is too small: it has room for"),
         ({"size_sectors": 7}, "a size of 7 sectors is too small"),
@@ -221,7 +221,9 @@ def test_a_name_that_superblocks_of_two_arrays_have() -> None:
     first = replace(kit.mirror(), name="one", set_name="home")
     arrays = (first, replace(first, name="two", uuid=ArrayId(str(UUID(int=2)))))
     assert build.stop(StopArgs("p", "home"), arrays[:1]) == Wish(StopArray(kit.ARRAY))
-    with pytest.raises(RequestError, match="several arrays have the name home: say one or two"):
+    with pytest.raises(
+        RequestError, match="several arrays have the name home in their superblocks; use one or two"
+    ):
         build.stop(StopArgs("p", "home"), arrays)
 
 
@@ -317,7 +319,9 @@ def test_add_of_a_member_tells_what_to_do_instead() -> None:
     state = disks.after(kit.mirror(), FailMember(kit.ARRAY, failed, ""))
     shown = replace(images.superblock(), set_uuid=UUID(kit.ARRAY), device_uuid=UUID(failed))
     looks = {A: replace(kit.seen(A), superblock=shown)}
-    with pytest.raises(RequestError, match="member already, faulty; --re-add it, or --remove"):
+    with pytest.raises(
+        RequestError, match=r"already a member \(faulty\); --re-add it, or --remove"
+    ):
         build.add(MemberArgs("p", "data", A), (state,), looks)
 
 
@@ -345,9 +349,9 @@ def test_nodes() -> None:
     assert wish.change == HandOver(kit.NODES[2])
     wish = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
     assert wish.change == BindVoter("n1", kit.NODES[1], replace=True)
-    with pytest.raises(RequestError, match="the nodes are: n0, n1, n2"):
+    with pytest.raises(RequestError, match="the known nodes are: n0, n1, n2"):
         build.transfer(NodeArgs("p", "n9"), names, there)
-    with pytest.raises(RequestError, match="no voter"):
+    with pytest.raises(RequestError, match="not a voter"):
         build.admit(NodeArgs("p", "x"), kit.CLUSTER, {kit.spectator().node: "x"}, there)
     with pytest.raises(RequestError, match="n1 does not answer: start its daemon"):
         build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, kit.NODES[:1])
@@ -405,9 +409,9 @@ def test_grow() -> None:
         ({}, "either a number"),
         ({"raid_disks": 3, "size_max": True}, "at the same time"),
         ({"size_max": True, "size_sectors": 8}, "at the same time"),
-        ({"size_max": True, "devices": (C,)}, "takes no devices"),
+        ({"size_max": True, "devices": (C,)}, "--grow --size cannot add devices"),
         ({"raid_disks": 3, "devices": (C, C)}, "named twice"),
-        ({"raid_disks": 3, "devices": ("x",)}, "no absolute path"),
+        ({"raid_disks": 3, "devices": ("x",)}, "not an absolute device path"),
     ):
         with pytest.raises(RequestError, match=words):
             asked(**wrong)

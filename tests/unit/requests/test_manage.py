@@ -50,7 +50,7 @@ async def test_what_the_cluster_has_is_not_adopted() -> None:
             return {path: replace(kit.seen(path), superblock=ours) for path in paths}
 
     view = kit.view(kit.mirror())
-    with pytest.raises(RequestError, match="/dev/a is of array data of this cluster already"):
+    with pytest.raises(RequestError, match="/dev/a already belongs to array data of this cluster"):
         await Requests(Members(), lambda: view).wishes(Verb.ADOPT, AdoptArgs("p", (A,)))
 
 

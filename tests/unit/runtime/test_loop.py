@@ -310,7 +310,7 @@ async def test_a_gate_asked_to_go_back_ends_the_node(rig: Rig) -> None:
     rig.core.first = [OpenGate(5, far_ms), OpenGate(4, far_ms)]
     rig.runtime.start()
     assert not rig.gate.is_open
-    assert "term 4 is over" in str(rig.runtime.fault)
+    assert "cannot open term 4" in str(rig.runtime.fault)
 
 
 async def test_answers_reach_who_asked_until_they_lose_interest(rig: Rig) -> None:
@@ -333,7 +333,7 @@ async def test_what_no_peer_would_accept_is_refused(rig: Rig) -> None:
             Asked(proposal, RemoveVoter(name)),
             Wondered(proposal, (RemoveVoter(name),)),
         ):
-            with pytest.raises(MdclusterError, match="cannot be told to the other nodes"):
+            with pytest.raises(MdclusterError, match="cannot send the request to other nodes"):
                 rig.runtime.ask(event, print)
     assert rig.core.events == []
 

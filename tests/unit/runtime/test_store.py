@@ -106,7 +106,7 @@ def test_any_torn_end_is_cut_off_and_told(
     again = Store.open(path, fresh=False)
     assert again.memory.promise == Promise(2, None)
     assert str(len(whole)) in again.torn
-    assert "cut off" in again.torn
+    assert "discarding" in again.torn
     again.append([promise(5)])
     again.close()
     assert reopened(path).memory.promise == Promise(5, None)
@@ -141,13 +141,13 @@ def test_a_last_record_that_has_rotted_is_refused(tmp_path: Path) -> None:
             Store.open(tmp_path, fresh=False)
         assert store.path.read_bytes() == bytes(data)
     store.path.write_bytes(before + bytes(len(whole) - len(before)))
-    assert "cut off" in reopened(tmp_path).torn
+    assert "discarding" in reopened(tmp_path).torn
 
 
 @pytest.mark.parametrize("content", [b"", b"mdcj", b"something else entirely"])
 def test_a_file_that_is_no_journal_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "journal").write_bytes(content)
-    with pytest.raises(StoreError, match="no journal of mdcluster"):
+    with pytest.raises(StoreError, match="not an mdcluster journal"):
         Store.open(tmp_path, fresh=False)
 
 
@@ -180,7 +180,7 @@ def test_a_journal_cut_off_before_its_promise_is_refused(tmp_path: Path) -> None
     second = whole.index(MAGIC, len(HEAD) + 1)
     for end in (len(HEAD) - 1, len(HEAD), len(HEAD) + 7, second, len(whole) - 1):
         (tmp_path / "journal").write_bytes(whole[:end])
-        with pytest.raises(StoreError, match=r"damaged: it was longer.*backup"):
+        with pytest.raises(StoreError, match=r"damaged: it is truncated.*backup"):
             Store.open(tmp_path, fresh=False)
 
 
@@ -223,7 +223,7 @@ def test_what_goes_back_is_refused_at_append_and_at_load(
 ) -> None:
     data = filled(tmp_path, [before])
     store = Store.open(tmp_path, fresh=False)
-    with pytest.raises(AssertionError, match="asked to forget"):
+    with pytest.raises(AssertionError, match="refusing to roll back stored state"):
         store.append([after])
     assert store.path.read_bytes() == data
     forged = store._frame([after])
