@@ -153,6 +153,7 @@ class PrepareDevices:
     stopping: bool
     readonly: bool = False
     named: bool = False
+    check_unused: bool = False  # only report whether the array is in use
 
 
 @dataclass(frozen=True, slots=True)

@@ -200,6 +200,7 @@ class Prepare:
     stopping: bool = False  # instead: make ready to stop; refuse while in use
     readonly: bool = False  # instead: admit no more writes; refuse while in use
     named: bool = False  # the paths were named on this node: each must lead to its device
+    check_unused: bool = added(False)  # instead: change nothing; refuse while in use
 
 
 @dataclass(frozen=True, slots=True)

@@ -144,6 +144,12 @@ class Slot:
     stay: int = 0
 
 
+class BitmapMode(StrEnum):
+    INTERNAL = "internal"
+    NONE = "none"  # a crash costs a full resync, a failed member a full recovery
+    PENDING = "pending"  # being added: written, but not trusted yet
+
+
 @dataclass(frozen=True, slots=True)
 class ArrayState:
     """The whole committed state of one array."""
@@ -182,6 +188,23 @@ class ArrayState:
     set_name: str = ""  # in its superblocks, if not `name`: HOST:NAME, or what --name said
     kept_slots: tuple[int, ...] = ()  # where members that are away may have bits that no other one
     # has; no life gets them before those have recovered by the bitmap, or cannot any more
+    started_on: tuple[NodeId, ...] = added(())  # if not empty, only these nodes may run it
+    stopped_on: tuple[NodeId, ...] = added(())  # otherwise all nodes but these
+    bitmap: BitmapMode = added(BitmapMode.INTERNAL)
+
+    def is_started_on(self, node: NodeId) -> bool:
+        """Whether the node is meant to run it; `running` says whether it does."""
+        if self.started_on:
+            return node in self.started_on
+        return self.active and node not in self.stopped_on
+
+    @property
+    def writes_bitmap(self) -> bool:
+        return self.bitmap is not BitmapMode.NONE
+
+    @property
+    def trusts_bitmap(self) -> bool:
+        return self.bitmap is BitmapMode.INTERNAL
 
     def member(self, device: DeviceId) -> Member | None:
         return next((m for m in self.members if m.device == device), None)
@@ -323,6 +346,7 @@ class CreateArray:
     assume_clean: bool
     now_s: int
     set_name: str = ""
+    bitmap: bool = added(True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -364,11 +388,13 @@ class StartArray:
     run: bool = False  # start even if degraded now
     readonly: bool = False
     omit: tuple[DeviceId, ...] = added(())  # not listed by the user: treated as missing
+    node: NodeId | None = added(None)  # on this node only
 
 
 @dataclass(frozen=True, slots=True)
 class StopArray:
     array: ArrayId
+    node: NodeId | None = added(None)  # on this node only
 
 
 class Doubt(StrEnum):
@@ -532,6 +558,23 @@ class SettleSize:
 
 
 @dataclass(frozen=True, slots=True)
+class SetBitmap:
+    """--grow --bitmap: add or remove the write-intent bitmaps."""
+
+    SINCE: ClassVar[int] = 3
+    array: ArrayId
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SettleBitmap:
+    """Every node writes the bitmaps that were added: they are trusted. The writer's own."""
+
+    SINCE: ClassVar[int] = 3
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
 class BindVoter:
     """The first sight of a line's node, or the re-admission of one that lost its state."""
 
@@ -620,6 +663,8 @@ ArrayChange = (
     | SetRaidDisks
     | SetSize
     | SettleSize
+    | SetBitmap
+    | SettleBitmap
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter

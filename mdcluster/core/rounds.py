@@ -5,6 +5,7 @@
   named: another disk may have that name on the writer's;
 * open: a node opens the members of an array it is to run, and tells the age of each;
 * reshape: every node that runs the array says whether its md can take another shape now;
+* unused: before a stop or readonly round, every node says whether the array is open there;
 * stop: every node that runs the array stops it, or says that it is in use;
 * readonly: every node that runs the array admits no more writes to it, or says that it is in use;
 * probe: the other nodes try a member that one node saw failing;
@@ -44,6 +45,7 @@ class Kind(StrEnum):
     CLAIM = "claim"
     OPEN = "open"
     RESHAPE = "reshape"
+    UNUSED = "unused"
     STOP = "stop"
     READONLY = "readonly"
     PROBE = "probe"
@@ -138,6 +140,11 @@ class Rounds:
         round_ = self._new(Kind.RESHAPE, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, ()))
 
+    def check_unused(self, array: ArrayId, lives: set[Life], done: Done) -> None:
+        """Ask these lives whether the array is open, without changing anything."""
+        round_ = self._new(Kind.UNUSED, array, lives, done, self._env.timing.prepare_deadline_ms)
+        self._ask(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
+
     def stop(self, array: ArrayId, lives: set[Life], done: Done) -> None:
         """Have the array stopped by these lives."""
         round_ = self._new(Kind.STOP, array, lives, done, self._env.timing.prepare_deadline_ms)
@@ -175,7 +182,8 @@ class Rounds:
         round_.message = message
         for life in sorted(round_.waits_for):
             self._send(round_, life, message)
-        self._check(round_)
+        if round_.waits_for:  # else its timer ends it: callers expect no result before they return
+            self._check(round_)
 
     def _send(self, round_: Round, life: Life, message: Prepare | Probe) -> None:
         if isinstance(message, Prepare) and life.node == round_.named_on:
@@ -243,6 +251,9 @@ class Rounds:
         if round_.message is not None:
             for life in missing:
                 self._send(round_, life, round_.message)
+            if not missing:
+                self._end(round_, "")
+                return
         round_.wait_ms *= 2
         left_ms = round_.deadline_ms - self._env.now_ms
         self._env.after((TIMER, str(op)), min(round_.wait_ms, left_ms))

@@ -130,7 +130,8 @@ def _not_here(node: "Node", writer: str) -> Iterator[Wait]:
         return
     text = f"is not running on {node.env.name}; for the cause, run mdcadm --why on {writer}"
     for state in node.replica.states.values():
-        if state.running and me not in state.running and state.uuid not in left:
+        absent = state.is_started_on(me.node) and me not in state.running
+        if state.running and absent and state.uuid not in left:
             yield Wait(
                 state.uuid, Cause.RUNNER, text, (node.env.name,), "this node has joined the array"
             )
@@ -191,6 +192,7 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
         if not node.membership.answered(life):
             yield _silent(node, state.uuid, life)
     absence, there = node.keeper.absent.get(state.uuid), node.preparing.candidates()
+    there = {life for life in there if state.is_started_on(life.node) or not state.active}
     for life, missing in sorted(absence.by_life.items()) if absence else ():
         if life in there:  # else its host has another life since, which may miss nothing
             yield from _misses(state, node.env.name_of(life.node), missing)
@@ -210,7 +212,7 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
 def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:
     """Nodes that find no bitmap slot for themselves."""
     listed = {life.node for life in state.running}
-    there = (x.node for x in node.preparing.candidates())
+    there = (x.node for x in node.preparing.candidates() if state.is_started_on(x.node))
     out = tuple(sorted(node.env.name_of(x) for x in there if x not in listed))
     if not out:
         return

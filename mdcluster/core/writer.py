@@ -24,6 +24,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
     StartArray,
+    StopArray,
 )
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import birth
@@ -155,7 +156,8 @@ class Writer:
         of the commits; False if it needs none."""
         if isinstance(ask.change, HandOver):
             return self._begin_hand_over(ask.change)
-        if Policy.STOPS_SYNC in policy_of(ask.change):
+        stops_here = isinstance(ask.change, StopArray) and ask.change.node == self._node.me.node
+        if stops_here or Policy.STOPS_SYNC in policy_of(ask.change):
             array = ArrayId(track.key)
             if self._node.keeper.rest(array, lambda: self._rested(track, ask)):
                 return True

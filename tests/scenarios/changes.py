@@ -67,6 +67,15 @@ class Changes:
     def change_stop(self, array: str) -> m.Change:
         return m.StopArray(m.ArrayId(array))
 
+    def change_stop_on(self, array: str, name: str) -> m.Change:
+        return m.StopArray(m.ArrayId(array), self._host(name).node)
+
+    def change_assemble_on(self, array: str, name: str) -> m.Change:
+        return m.StartArray(m.ArrayId(array), node=self._host(name).node)
+
+    def change_bitmap(self, array: str, kind: str) -> m.Change:
+        return m.SetBitmap(m.ArrayId(array), kind == "internal")
+
     def change_readonly(self, array: str) -> m.Change:
         return m.SetReadonly(m.ArrayId(array), on=True)
 

@@ -105,7 +105,8 @@ class Md(Peer):
 
     def _prepare(self, effect: fx.PrepareDevices, problem: str) -> ev.Event:
         found, missing = [], []
-        if (effect.stopping or effect.readonly) and effect.array in self.busy_arrays:
+        needs_unused = effect.stopping or effect.readonly or effect.check_unused
+        if needs_unused and effect.array in self.busy_arrays:
             problem = "the array is open by 1 client(s)"
         elif effect.readonly:
             self.shut[effect.op] = effect.array
@@ -205,7 +206,8 @@ class Md(Peer):
         return ev.SlotZeroed(effect.array, effect.life, problem)
 
     def _start_sync(self, effect: fx.StartSync, problem: str) -> None:
-        by_position = effect.kind is SyncKind.RECOVER
+        state = self.md.get(effect.array)
+        by_position = effect.kind is SyncKind.RECOVER or (state and not state.writes_bitmap)
         position = effect.position_sectors if by_position else 0
         self.syncing[effect.array] = (effect.kind, position)
 
@@ -219,6 +221,7 @@ class Md(Peer):
         # md passes by what is clean; with a bitmap it takes no position: it starts at 0
         dirty = {c for c in self.own_bits(array) if lo <= c * MIB < hi}
         by_bits = kind not in LOOKING and (kind is not SyncKind.RECOVER or dirty)
+        by_bits = by_bits and self.md[array].writes_bitmap
         planned = len(dirty) * MIB if by_bits else hi - lo
         differing = self.world.differing.setdefault(array, set())
         found = {c for c in differing if lo <= c * MIB < hi} if kind in LOOKING else set()

@@ -84,6 +84,8 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
     out += ["read-only"] * x.readonly + ["paused"] * (x.paused_s > 0)
     if x.slots:
         out.append("slots " + ", ".join(slot(s) for s in x.slots))
+    if not x.trusts_bitmap:
+        out.append(f"bitmap {x.bitmap}")
     if x.resync_sectors is not None:
         out.append(f"not known to be equal from {at(x.resync_sectors)}")
     if x.sync is not None:
@@ -96,7 +98,9 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
 
 
 def _prepares(x: fx.PrepareDevices | msg.Prepare) -> list[str]:
-    return ["to stop"] * x.stopping + ["to be read-only"] * x.readonly
+    return (
+        ["to stop"] * x.stopping + ["to be read-only"] * x.readonly + ["unused?"] * x.check_unused
+    )
 
 
 def _stamped(x: Any) -> str:

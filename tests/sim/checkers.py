@@ -70,6 +70,7 @@ class Checkers:
         self.lagging_seen: dict[tuple[str, int], tuple[int, Leg]] = {}
         self.sent_in: tuple[int, int] = (0, 0)
         self.fenced_alive: set[Life] = set()
+        self.torn: dict[tuple[str, Life], set[int]] = {}  # last writes of lives without a bitmap
 
     def fail(self, text: str) -> NoReturn:
         raise Violation(f"at {self.world.now_us / 1e6:.6f} s: {text}")
@@ -565,6 +566,9 @@ class Checkers:
         return [f"the superblock of {disk.path} is older than {newest}" for disk in behind]
 
     def assembled(self, host: Host, array: MdArray, state: ArrayState) -> None:
+        self.torn.pop((state.uuid, host.life), None)
+        if host.node in state.stopped_on or host.node not in (state.started_on or (host.node,)):
+            self.fail(f"(4) {host.name} starts {state.name}, which is stopped there")
         if host.life in self.fenced_alive:
             self.fail(f"(7) {host.life.boot_id} was called fenced, and starts {state.name}")
         newest = self.applied_newest.get(state.uuid)
@@ -575,6 +579,11 @@ class Checkers:
             stale = member is None or member not in newest.state.in_sync
             if leg.in_sync and stale and host.life not in newest.state.running:
                 self.fail(f"(5) {host.name} starts {state.name} with stale member {leg.device}")
+
+    def stop_prepared(self, host: Host, uuid: ArrayId) -> None:
+        for other in self.world.hosts:
+            if (array := other.md.arrays.get(uuid)) is not None and array.mounted:
+                self.fail(f"(9) {host.name} loses {uuid} for a stop that {other.name} refuses")
 
     def newest_array(self, uuid: str) -> ArrayState | None:
         """As committed: where every node has left it, no md applies it any more."""
@@ -624,6 +633,8 @@ class Checkers:
     def _under_way(self, state: ArrayState) -> set[int]:
         """Blocks being written or copied right now."""
         blocks: set[int] = set()
+        for life in state.running:  # the commit that ends the life must see to these
+            blocks |= self.torn.get((state.uuid, life), set())
         for host in self.world.hosts:
             array = host.md.arrays.get(state.uuid) if host.md_up else None
             if array is not None:

@@ -47,7 +47,7 @@ class Copying:
             if self.world.quirks.kernel_md:
                 if array.recovering and kind is not SyncKind.BITMAP:
                     kind = SyncKind.RECOVER
-                position = position if kind in BY_POSITION else 0
+                position = position if kind in BY_POSITION or not array.bitmap else 0
             # The kernel driver starts no sync thread while a failure is pending.
             array.sync = Sync(effect.serial, kind, position, has_thread=not array.failure_held)
         self.done(effect, None)

@@ -106,6 +106,8 @@ class MdArray:
         self.write_pending = True  # a started array is clean: its first write waits
         self.started = False
         self.closing = False
+        self.mounted = False  # open for good, even while no write is under way
+        self.bitmap = True
         self.readonly = False  # by its state; `shut`: or as a prepare round asked for
         self.shut_by: set[int] = set()
         self.caught_up = True  # the present daemon has applied a commit to it
@@ -201,7 +203,7 @@ class MdArray:
         write.pending, write.degraded = targets, not self.complete
         self.in_flight.append(write)
         self.young_bits |= self.whole(1 << write.block)
-        write.without_bit = self._set_bits(1 << write.block)
+        write.without_bit = self._set_bits(1 << write.block) if self.bitmap else []
         for leg in list(targets):
             delay_us = self.host.world.write_delay_us() + leg.disk.slow_us
             self.host.world.after_us(delay_us, self.land, self.host.life, write, leg)
@@ -268,7 +270,7 @@ class MdArray:
                 call()
 
     def _finish(self, write: Write) -> None:
-        if write.degraded or not self.complete or write.failed:
+        if self.bitmap and (write.degraded or not self.complete or write.failed):
             self.degraded_bits |= self.whole(1 << write.block)
         acked = not write.doomed and any(leg.in_sync for leg in write.landed)
         self.host.workload.write_ended(self, write, acked=acked)
@@ -357,6 +359,7 @@ class MdArray:
         """Bring the members to a committed state; returns what stands against it."""
         self.raid_disks = state.raid_disks
         self.readonly = state.readonly
+        self._follow_bitmap(state.writes_bitmap)
         self.size = state.used_sectors // BLOCK_SECTORS
         self.shown = state.shown_sectors // BLOCK_SECTORS
         self.resync_from = (
@@ -403,6 +406,23 @@ class MdArray:
 
     # --- bitmap --------------------------------------------------------------------------
 
+    def _follow_bitmap(self, on: bool) -> None:
+        """As the port promises: once a bitmap is added, no unfinished write lacks its bit."""
+        if on == self.bitmap:
+            return
+        if self.sync is not None:
+            self.host.world.check.fail(f"(6) {self.host.name} changes its bitmap during a sync")
+        self.bitmap, self.sync_bits, self.degraded_bits = on, 0, 0
+        self.host.world.load["bitmaps_added" if on else "bitmaps_removed"] += 1
+        for write in self.in_flight + self.held if on else ():
+            write.without_bit = self._set_bits(1 << write.block)
+
+    def note_torn(self) -> None:
+        """It ends with unfinished writes, of which no bit may tell."""
+        if not self.bitmap:
+            torn = self.host.world.check.torn.setdefault((self.uuid, self.host.life), set())
+            torn.update(write.block for write in self.in_flight + self.held)
+
     def _set_bits(self, mask: int) -> list[Leg]:
         """Set bits of the own slot on every member; returns where that failed."""
         failed = []
@@ -432,6 +452,8 @@ class MdArray:
 
     def set_sync_bits(self, mask: int) -> str:
         """For a pass; returns what stands against it."""
+        if not self.bitmap:
+            return "the array has no bitmap"
         self.sync_bits |= self.whole(mask)
         failed = self._set_bits(mask)
         for leg in failed:
@@ -507,7 +529,8 @@ class MdArray:
         mask = mask_of(block_range(lo, hi))
         targets = [leg for leg in self.legs if not leg.in_sync and not leg.faulty]
         new = sync.kind is SyncKind.RECOVER and not all(leg.by_bitmap for leg in targets)
-        return mask if new or sync.kind in LOOKING else mask & (self.sync_bits | self.degraded_bits)
+        whole = new or sync.kind in LOOKING or not self.bitmap
+        return mask if whole else mask & (self.sync_bits | self.degraded_bits)
 
     def next_dirty(self, from_sectors: int) -> int:
         sync, end = self.sync, self.size * BLOCK_SECTORS
@@ -574,6 +597,7 @@ class Md:
         """The host is gone: each write in flight has reached each member, or has not."""
         rng = self.host.world.rng
         for array in self.arrays.values():
+            array.note_torn()
             for write in array.in_flight:
                 for leg in write.pending:
                     ok = leg.disk.writes_for(self.host.index) and leg.disk.device == leg.device

@@ -51,7 +51,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import retiming, scenes
+from tests.sim import array_scenes, retiming, scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -612,6 +612,31 @@ PLANTED: dict[str, Planted] = {
     "slots_of_the_missing_are_taken": Planted(
         ((arrays, "_keep_slots", lambda state: state),),
         scenes.mix_of(scenes.last_write_on_a_missing_member, disks=3, trouble_us=7_000_000),
+        "(6)",
+    ),
+    "stops_before_all_are_unused": Planted(
+        ((Preparing, "_if_unused", lambda self, ask: ask),),
+        scenes.mix_of(array_scenes.stop_while_mounted),
+        "for a stop that",
+    ),
+    "joins_where_it_is_stopped": Planted(
+        ((ArrayState, "is_started_on", lambda self, node: self.active),),
+        scenes.mix_of(array_scenes.writer_stops_in_resync),
+        "which is stopped there",
+    ),
+    "abandoned_resync_is_announced_complete": Planted(
+        ((keeper, "_known_complete", lambda state: state.size_sectors),),
+        scenes.mix_of(array_scenes.writer_stops_in_resync, bitmap=False),
+        "(6)",
+    ),
+    "crash_without_bitmap_is_not_resynced": Planted(
+        ((arrays, "_resync_all", lambda state: state),),
+        scenes.mix_of(array_scenes.crash_while_bitmap_is_added, bitmap=False),
+        "(6)",
+    ),
+    "pending_bitmap_is_trusted": Planted(
+        ((ArrayState, "trusts_bitmap", ArrayState.writes_bitmap),),
+        scenes.mix_of(array_scenes.crash_while_bitmap_is_added, bitmap=False),
         "(6)",
     ),
     "members_are_erased": Planted(

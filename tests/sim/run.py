@@ -55,6 +55,8 @@ LOAD_MIN = {
     "watchdog_resets": 0.05,
     "fenced_by_time": 0.1,
     "erased": 0.02,
+    "admin_on_node": 0.2,
+    "bitmaps_added": 0.05,
 }
 """What a seed must see on average, or the run says nothing."""
 

@@ -298,6 +298,11 @@ class ArrayShell(Copying):
     # --- prepare, apply ------------------------------------------------------------------
 
     def _prepare(self, effect: PrepareDevices) -> None:
+        if effect.check_unused:
+            array = self.md(effect.array)
+            problem = "the array is open" if array and (array.mounted or array.held) else ""
+            self.done(effect, Prepared(effect.op, problem, (), ()))
+            return
         if effect.stopping or effect.readonly:
             prepare = self._prepare_shut if effect.readonly else self._prepare_stop
             self.done(effect, prepare(effect))
@@ -330,8 +335,9 @@ class ArrayShell(Copying):
         array = self.md(effect.array)
         if array is not None:
             busy = array.in_flight or array.held or array.waiting
-            if busy or self.world.rng.random() < 0.1:
+            if busy or array.mounted or self.world.rng.random() < 0.1:
                 return Prepared(effect.op, "the array is open", (), ())
+            self.world.check.stop_prepared(self.host, effect.array)
             array.closing = True
             self.stopping[effect.op] = effect.array
         return Prepared(effect.op, "", (), ())
@@ -454,6 +460,8 @@ class ArrayShell(Copying):
         return bool(array.in_flight)
 
     def _stop_array(self, array: MdArray) -> None:
+        array.note_torn()
+        self.stopping = {op: uuid for op, uuid in self.stopping.items() if uuid != array.uuid}
         for write in array.held + array.waiting:
             self.host.workload.write_ended(array, write, acked=False)
         array.held, array.waiting = [], []

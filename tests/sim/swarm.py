@@ -53,6 +53,10 @@ REPLACING = 0.2
 """In how many seeds members are replaced by a spare that was added for it."""
 ROLES = 0.1
 """In how many seeds voters become spectators, and voters again."""
+PER_NODE = 0.25
+"""In how many seeds arrays are stopped and started on single nodes."""
+NO_BITMAP = 0.2
+"""In how many seeds bitmaps are removed and added."""
 WATCHDOGS = 0.2
 """In how many seeds the hosts have watchdogs."""
 
@@ -67,6 +71,7 @@ class Mix:
     spares: int = 0
     arrays: int = 1
     assume_clean: bool = False
+    bitmap: bool = True
     size_blocks: int = BLOCKS
     weather: Weather = field(default_factory=Weather)
     faults: tuple[str, ...] = ()
@@ -149,7 +154,16 @@ def random_mix(seed: int) -> Mix:
     quirks.stalls = late_rng.random() < 0.5
     if Random(f"timings {seed}").random() < retiming.SHARE:
         mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
+    _vary_arrays(mix, Random(seed * 69_069 + 11))
     return mix
+
+
+def _vary_arrays(mix: Mix, rng: Random) -> None:
+    if rng.random() < PER_NODE:
+        mix.admin += ("stop_or_start_on_node",) * 4
+    if rng.random() < NO_BITMAP:
+        mix.admin += ("toggle_bitmap",) * 3
+        mix.bitmap = rng.random() < 0.3
 
 
 class Run:
@@ -174,6 +188,7 @@ class Run:
         )
         self.world.workload.size_blocks = self.mix.size_blocks
         self.world.workload.dry_runs = self.mix.dry_runs
+        self.world.workload.bitmap = self.mix.bitmap
         self.world.fence_by_hand = self.mix.fence_by_hand
         self.rng = self.world.rng
         self.faults = Faults(self.world, self.boot)
@@ -338,11 +353,14 @@ class Run:
             waits.append(f"{uuid} has dirty slots: {state.slots}")
         waits += [f"{uuid} lists {x.boot_id}, dead" for x in state.running if self.world.dead(x)]
         waits += self.world.check.superblocks_behind(state)
+        waits += [f"{uuid} has a pending bitmap"] * (state.writes_bitmap != state.trusts_bitmap)
         for host in self.world.hosts:
             if host.spectator or not host.up:
                 continue
             array = host.md.arrays.get(state.uuid)
-            if array is None or host.life not in state.running:
+            if not state.is_started_on(host.node):
+                waits += [f"{uuid} still runs on {host.name}"] * (array is not None)
+            elif array is None or host.life not in state.running:
                 waits.append(f"{uuid} does not run on {host.name}")
             elif not array.clean:
                 waits.append(f"{uuid} holds writes of a failure on {host.name}")

@@ -33,6 +33,7 @@ from mdcluster.core.model import (
     ReleaseArray,
     RemoveMember,
     ReplaceMember,
+    SetBitmap,
     SetPaused,
     SetRaidDisks,
     SetReadonly,
@@ -90,6 +91,7 @@ class Workload:
         self.size_blocks = BLOCKS  # of new arrays; their members have room for BLOCKS
         self.paths: dict[DeviceId, str] = {}
         self.dry_runs = False
+        self.bitmap = True  # of new arrays
         self.shut: set[ArrayId] = set()  # no write of an application reaches them
         self.paused: set[ArrayId] = set()  # nothing is copied in them
 
@@ -257,6 +259,7 @@ class Workload:
             members=tuple(members),
             assume_clean=assume_clean,
             now_s=1_700_000_000,
+            bitmap=self.bitmap,
         )
         self.arrays.append(uuid)
         self.wish(change)
@@ -370,6 +373,28 @@ class Workload:
             self.world.load["admin_start"] += 1
             self.wish(StartArray(state.uuid))
 
+    def stop_or_start_on_node(self) -> None:
+        """Half of the time on the writer, which may be copying."""
+        state, rng = self.array(), self.world.rng
+        hosts = [host for host in self.world.hosts if host.up and not host.spectator]
+        if state is None or not hosts:
+            return
+        writers = [host for host in hosts if host.gate_open()]
+        host = rng.choice(writers if writers and rng.random() < 0.5 else hosts)
+        self.world.load["admin_on_node"] += 1
+        start = StartArray(state.uuid, node=host.node)
+        if not state.is_started_on(host.node):
+            self.wish(start, at=host)
+            return
+        self.wish(StopArray(state.uuid, host.node), at=host)
+        if rng.random() < 0.3:
+            self.world.after_us(rng.randrange(1, 100_000), self.wish, start)
+
+    def toggle_bitmap(self) -> None:
+        state = self.array()
+        if state is not None:
+            self.wish(SetBitmap(state.uuid, not state.writes_bitmap))
+
     # --- to stock md and back ----------------------------------------------------------------
 
     def release_or_adopt(self) -> None:
@@ -463,6 +488,10 @@ class Workload:
         asked = [w.change for w in self.wishes.values() if not w.settled]
         for uuid in self.arrays:
             state = self.world.array(uuid)
+            nodes = [host.node for host in self.world.hosts if not host.spectator]
+            orphan = state is not None and state.active and not any(map(state.is_started_on, nodes))
+            if orphan and StartArray(uuid) not in asked:  # its nodes have left the cluster
+                self.wish(StartArray(uuid))
             for change in (SetReadonly(uuid, on=False), SetPaused(uuid, on=False)):
                 wanted = state is not None and (
                     state.readonly if isinstance(change, SetReadonly) else state.paused_s

@@ -70,6 +70,10 @@ class Announcer:
         waited_ms = self._env.now_ms - max(self.since_ms, self._moved_ms)
         return bool(self._unconfirmed) and waited_ms >= self._env.timing.hold_deadline_ms
 
+    def take_over(self, former: "Announcer") -> None:
+        """Continue after an abandoned pass: the node whose turn it was may still be moving."""
+        self._moving, self._number = former._moving, max(self._number, former._number)
+
     def announce(self, lo: int, hi: int) -> None:
         """All others hold [lo, hi), and only that; all below lo is complete."""
         if hi != self.window[1]:

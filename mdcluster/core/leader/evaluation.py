@@ -18,6 +18,7 @@ from mdcluster.core.model import (
     ArrayChange,
     ArrayState,
     BindVoter,
+    BitmapMode,
     Change,
     Checkpoint,
     ClusterState,
@@ -26,17 +27,20 @@ from mdcluster.core.model import (
     EraseDevice,
     ForgetArray,
     HandOver,
+    JoinRunner,
     Life,
     Reconfigure,
     RemoveMember,
     Stamp,
     StartArray,
+    StopArray,
     VoterChange,
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import change_voters, forget_array
 from mdcluster.core.upgrade import Upgrade
@@ -109,7 +113,12 @@ class Evaluation:
                 return result
             state = result
         return apply_change(
-            state, change, others=others, runners=runners, force=ask.force, projected=projected
+            state,
+            _widened(change, state, cluster),
+            others=others,
+            runners=runners,
+            force=ask.force,
+            projected=projected,
         )
 
     def refusal(self, track: Track, ask: Ask) -> str:
@@ -134,6 +143,8 @@ class Evaluation:
         if isinstance(change, EraseDevice):
             about = self._tracks().get(change.array)
             early = about is not None and self._may_use(about, change.device)
+        elif isinstance(change, StartArray | JoinRunner):
+            early = self._is_stopping(track)
         else:
             unapplied = not all(c.is_mark for c in track.open)
             early = unapplied and Policy.NEEDS_APPLIED in policy_of(change)
@@ -141,6 +152,15 @@ class Evaluation:
             return ""
         name = about.committed.state.name
         return f"{name}: waiting for every node to apply the previous change"
+
+    def _is_stopping(self, track: Track) -> bool:
+        """Whether a live node has yet to apply its stop: skipping it would keep its old slot."""
+        return any(
+            life not in commit.entry.state.running and self._membership.alive(life.node)
+            for commit in track.open
+            if isinstance(commit.entry.state, ArrayState)
+            for life in self._missing(track, commit)
+        )
 
     def _may_use(self, track: Track, device: DeviceId) -> bool:
         return any(
@@ -157,11 +177,15 @@ class Evaluation:
         return (
             self._unheard(state, change)
             or _between_sizes(state, change)
+            or _bitmap_pending(state, change)
             or _among_bits(state, change)
         )
 
     def _unheard(self, state: ArrayState | None, change: Change) -> str:
         """Why nobody knows yet if the array that is to be started runs."""
+        node = change.node if isinstance(change, StartArray) else None
+        if node is not None and node in self._membership.up and not self._membership.alive(node):
+            return f"waiting for a heartbeat from {self._env.name_of(node)}"
         if not (isinstance(change, StartArray) and state is not None and state.running):
             return ""
         if any(self._membership.answered(life) for life in state.running):
@@ -290,6 +314,22 @@ def _between_sizes(state: ArrayState | None, change: Change) -> str:
     if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
         return ""
     return f"{state.name}: waiting for every node to apply the new size"
+
+
+def _bitmap_pending(state: ArrayState | None, change: Change) -> str:
+    pending = state is not None and state.bitmap is BitmapMode.PENDING
+    if state is None or not pending or Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
+        return ""
+    return f"{state.name}: waiting until every node has added its bitmap"
+
+
+def _widened(change: ArrayChange, state: ArrayState | None, cluster: ClusterState) -> ArrayChange:
+    """A stop on the last node stops the array as a whole, so that its members can be reused."""
+    if isinstance(change, StopArray) and change.node is not None and state is not None:
+        nodes = (voter.node for voter in cluster.voters if voter.node is not None)
+        if is_last_node(state, change.node, nodes):
+            return StopArray(change.array)
+    return change
 
 
 def _among_bits(state: ArrayState | None, change: Change) -> str:

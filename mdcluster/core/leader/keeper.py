@@ -38,6 +38,7 @@ from mdcluster.core.model import (
     ArrayState,
     BeginSync,
     BindVoter,
+    BitmapMode,
     Checkpoint,
     ClusterState,
     EndLife,
@@ -48,6 +49,7 @@ from mdcluster.core.model import (
     Life,
     NodeId,
     RemoveVoter,
+    SettleBitmap,
     SettleSize,
     SyncLimits,
 )
@@ -105,7 +107,7 @@ class Keeper:
         self.passes: dict[ArrayId, Pass] = {}
         self.leftovers: dict[ArrayId, Announcer] = {}  # holds without a pass that lets them go
         self._resting: dict[ArrayId, Callable[[], None]] = {}  # what waits for a pass to rest
-        self._abandoned: set[ArrayId] = set()  # arrays of passes that were not let go in order
+        self._abandoned: dict[ArrayId, Announcer] = {}  # of passes that were not let go in order
         self.absent: dict[ArrayId, Absence] = {}
         self.unable: dict[ArrayId, dict[Life, str]] = {}  # who stays out of an array, and why
         self._next_join_ms: dict[tuple[ArrayId, Life], tuple[int, int]] = {}
@@ -134,7 +136,7 @@ class Keeper:
         self.passes = {}
         for left in self.leftovers.values():
             self._env.timers.cancel(left.key)
-        self.leftovers, self._abandoned = {}, set()
+        self.leftovers, self._abandoned = {}, {}
         self._resting = {}
 
     def limit(self, limits: SyncLimits) -> None:
@@ -163,7 +165,7 @@ class Keeper:
             if life in self._membership.fenced:
                 self._commits.own(EndLife(state.uuid, life))
         if state.active and self._joinable(state):
-            self._join(state, able)
+            self._join(state, {life for life in able if state.is_started_on(life.node)})
         if not self._all_answered(state):
             return
         settled = track.stage is Stage.IDLE and not track.open and not track.queue
@@ -179,6 +181,9 @@ class Keeper:
         """Every listed node has applied what is committed, and nothing else is to be."""
         if state.former_sectors is not None:
             self._commits.own(SettleSize(state.uuid))
+            return
+        if state.bitmap is BitmapMode.PENDING:
+            self._commits.own(SettleBitmap(state.uuid))
             return
         kind = needs_sync(state)
         if not self._replica.runs(state):
@@ -330,7 +335,7 @@ class Keeper:
         if absence is None:
             return
         able = self._candidates() - self.unable[state.uuid].keys()
-        tried = [absence.by_life.get(life, {}) for life in able]
+        tried = [absence.by_life.get(life, {}) for life in able if state.is_started_on(life.node)]
         missing = sorted(set.intersection(*(set(m) for m in tried)) if tried else ())
         if not survives_without(state, *missing):
             absence.since_ms = None
@@ -368,7 +373,9 @@ class Keeper:
         pass_ = self.passes.get(state.uuid)
         if pass_ is not None and pass_.done:
             del self.passes[state.uuid]
-        if state.sync is not None or state.uuid in self.passes:
+        # A writer that does not run the array copies nothing: no write waits for the hand-over.
+        resumes = state.sync is not None and self._env.me in state.running
+        if state.uuid in self.passes or (resumes and state.uuid not in self.leftovers):
             return False
         if state.uuid not in self.leftovers:
             others = frozenset(self._others(state))
@@ -376,8 +383,10 @@ class Keeper:
                 self._env, self._ledger.term, state, state.last_serial, others, self._moves_alone
             )
             self.leftovers[state.uuid] = left
+            if state.uuid in self._abandoned:
+                left.take_over(self._abandoned[state.uuid])
             if self._any_holds(state.uuid) or state.uuid in self._abandoned:
-                left.release_whole(end_sectors(state))
+                left.release_whole(_known_complete(state))
         return not self.leftovers[state.uuid].settled
 
     def _any_holds(self, array: ArrayId) -> bool:
@@ -439,7 +448,7 @@ class Keeper:
         if not state.active or self._env.me not in state.running:
             pass_.stop()
             self.leftovers.pop(state.uuid, None)  # others may hold for it still
-            self._abandoned.add(state.uuid)
+            self._abandoned[state.uuid] = pass_.announcer
         if pass_.done:
             del self.passes[state.uuid]
 
@@ -524,3 +533,8 @@ class Keeper:
         ]
         best = max(others, key=lambda v: (v.priority, v.name), default=None)
         return best.node if best else None
+
+
+def _known_complete(state: ArrayState) -> int:
+    """The position to announce with a release: the next writer resumes an open pass from it."""
+    return end_sectors(state) if state.sync is None else state.sync.position_sectors

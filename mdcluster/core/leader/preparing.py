@@ -35,11 +35,14 @@ from mdcluster.core.model import (
     Member,
     MemberState,
     NewMember,
+    NodeId,
     ReAddMember,
     ReleaseArray,
+    SetBitmap,
     SetRaidDisks,
     SetReadonly,
     SetSize,
+    SettleBitmap,
     StartArray,
     StopArray,
 )
@@ -49,6 +52,7 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import survives_without
 
 Missing = dict[DeviceId, str]
+AskNodes = Callable[[ArrayId, set[Life], Done], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +88,8 @@ class Preparing:
         """Begin the round this proposal needs; False if it needs none."""
         newest = state_of(track)
         state = newest if isinstance(newest, ArrayState) else None
+        if isinstance(ask.change, StartArray) and state is not None and state.running:
+            ask.force = False  # an old copy must never join members that are in use
         need = self.need(ask.change, state)
         if need is not None:
             self._begin(track, ask, state, *need)
@@ -101,13 +107,20 @@ class Preparing:
             return None
         if isinstance(change, AddMember | ReAddMember):
             return Kind.CLAIM, self._users(state)
-        if isinstance(change, StartArray) and not state.running:
-            return Kind.OPEN, self.candidates()
+        if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
+            return Kind.OPEN, _on_node(self.candidates(), change.node)
         if isinstance(change, JoinRunner):
             return Kind.OPEN, {change.life}
-        if isinstance(change, SetRaidDisks | SetSize) and self._running(state):
+        return self._need_of_runners(change, state)
+
+    def _need_of_runners(self, change: Change, state: ArrayState) -> tuple[Kind, set[Life]] | None:
+        # SettleBitmap: a node that left uncleanly acknowledges commits, but refuses this round.
+        reshapes = isinstance(change, SetRaidDisks | SetSize | SetBitmap | SettleBitmap)
+        if reshapes and self._running(state):
             return Kind.RESHAPE, self._running(state)
-        if isinstance(change, StopArray | ReleaseArray) and self._running(state):
+        if isinstance(change, StopArray) and (lives := _on_node(self._running(state), change.node)):
+            return Kind.STOP, lives
+        if isinstance(change, ReleaseArray) and self._running(state):
             return Kind.STOP, self._running(state)
         if isinstance(change, SetReadonly) and change.on and self._running(state):
             return Kind.READONLY, self._running(state)
@@ -139,9 +152,9 @@ class Preparing:
             self._quiet(track, state, "reshape", self._rounds.reshape, lives)
         elif kind is Kind.STOP:
             verb = "stop" if isinstance(change, StopArray) else "release"
-            self._quiet(track, state, verb, self._rounds.stop, lives)
+            self._quiet(track, state, verb, self._if_unused(self._rounds.stop), lives)
         elif kind is Kind.READONLY:
-            self._quiet(track, state, "make read-only", self._rounds.shut, lives)
+            self._quiet(track, state, "make read-only", self._if_unused(self._rounds.shut), lives)
         else:
             assert isinstance(change, FailMember)
             self._probe(track, state, change, lives)
@@ -286,7 +299,9 @@ class Preparing:
             self._rounds.abandon(round_)
             done(self._opened(change, state, round_, why, force))
 
-        self._rounds.open(state.uuid, _openable(state), self.candidates(), tried)
+        self._rounds.open(
+            state.uuid, _openable(state), _on_node(self.candidates(), change.node), tried
+        )
 
     def _opened(
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
@@ -295,13 +310,16 @@ class Preparing:
         unlisted = _unlisted(change, state)
         found = {life: lacks | unlisted for life, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(life for life, missing in found.items() if not missing))
+        if able and isinstance(change, StartArray) and state.running:
+            return Opened((), ())  # the keeper lets it join between two windows of a sync
         if able:
             return Opened(able, self._left_out(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
         text = why or _why_not(found, self._env) or self._problem(round_)
         if unlisted and gone == unlisted:
             text = f"members not among the devices given: {', '.join(unlisted)}"
-        if not isinstance(change, StartArray):
+        text = text or "the node is not connected to the writer"
+        if not isinstance(change, StartArray) or state.running or not round_.waits_for:
             return text
         failures = _failures(state, gone)
         if failures and change.run:
@@ -358,12 +376,29 @@ class Preparing:
 
     # --- stop -----------------------------------------------------------------------------
 
+    def _if_unused(self, ask: AskNodes) -> AskNodes:
+        """Check first that the array is open nowhere, so that a refusal disturbs no node."""
+
+        def check(array: ArrayId, lives: set[Life], done: Done) -> None:
+            def checked(round_: Round, why: str) -> None:
+                if why or self._problem(round_):
+                    done(round_, why)
+                else:
+                    ask(array, round_.waits_for, done)
+
+            if self._ledger.cluster.level >= 3:
+                self._rounds.check_unused(array, lives, checked)
+            else:
+                ask(array, lives, done)
+
+        return check
+
     def _quiet(
         self,
         track: Track,
         state: ArrayState,
         verb: str,
-        ask: Callable[[ArrayId, set[Life], Done], None],
+        ask: AskNodes,
         lives: set[Life],
     ) -> None:
         def done(round_: Round, why: str) -> None:
@@ -403,6 +438,10 @@ class Preparing:
                 self.commits.round_done(track, ())
 
         self._rounds.probe(state.uuid, change.device, others, done)
+
+
+def _on_node(lives: set[Life], node: NodeId | None) -> set[Life]:
+    return {life for life in lives if node in (None, life.node)}
 
 
 def _openable(state: ArrayState) -> tuple[DeviceId, ...]:

@@ -151,6 +151,10 @@ class Pass:
         return frozenset(self._holds.others)
 
     @property
+    def announcer(self) -> Announcer:
+        return self._holds
+
+    @property
     def done(self) -> bool:
         """The pass has ended (by its commit, or its premise is gone) or was stopped."""
         return self._phase is Phase.OVER
@@ -370,7 +374,9 @@ class Pass:
     def _set_bits(self) -> None:
         self._phase = Phase.BITS
         lo = self._bits_from = max(self._complete, self._bits_from)
-        if lo < self._end and self.kind is SyncKind.RESYNC and not self._bits_set:
+        if not self._state.writes_bitmap:
+            self._start()  # md then copies by position
+        elif lo < self._end and self.kind is SyncKind.RESYNC and not self._bits_set:
             self._bits_asked += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
         elif self._by_bitmap:

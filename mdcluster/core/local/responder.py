@@ -43,8 +43,15 @@ class Responder:
         self._departures = departures
         self._feeding = feeding
         self._asked_by: dict[int, tuple[NodeId, int]] = {}
+        self._newest_op: dict[ArrayId, int] = {}
 
     def on_prepare(self, sender: Life, msg: Prepare) -> None:
+        if self._is_overtaken(msg) and msg.stopping:
+            return  # a late duplicate: the array may have been started here again
+        if msg.check_unused:
+            self._note(msg.op, sender.node, msg.term)
+            self._env.emit(PrepareDevices(msg.op, msg.array, (), False, check_unused=True))
+            return
         problem = self._why_not(msg)
         if problem:
             self._env.send(sender.node, PrepareReply(msg.term, msg.op, problem, (), ()))
@@ -63,12 +70,21 @@ class Responder:
             )
         )
 
+    def _is_overtaken(self, msg: Prepare) -> bool:
+        newest = self._newest_op[msg.array] = max(self._newest_op.pop(msg.array, 0), msg.op)
+        if len(self._newest_op) > ROUNDS_MAX:
+            del self._newest_op[next(iter(self._newest_op))]
+        return msg.op < newest
+
     def _why_not(self, msg: Prepare) -> str:
         if self._departures.shutting_down:
             return SHUTTING_DOWN
         if self._spectator() and not (msg.stopping or msg.readonly or msg.named):
             return SPECTATOR
         why = self._departures.left.get(msg.array)
+        if why is not None and msg.stopping:
+            # A stop counts as clean, and would drop the resync of its unfinished writes.
+            return f"this node is still leaving the array ({why}); try again"
         if why is not None and not (msg.stopping or msg.readonly or msg.named):
             return (
                 f"this node left the array ({why}); run mdcadm --assemble on it, or restart its "

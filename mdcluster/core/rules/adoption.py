@@ -95,6 +95,8 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
         state,
         active=False,
         running=(),
+        started_on=(),
+        stopped_on=(),
         slots=(),
         removed=(),
         released=True,

@@ -55,10 +55,12 @@ from mdcluster.core.model import (
     ReleaseArray,
     RemoveMember,
     ReplaceMember,
+    SetBitmap,
     SetPaused,
     SetRaidDisks,
     SetReadonly,
     SetSize,
+    SettleBitmap,
     SettleSize,
     Slot,
     Stamp,
@@ -69,6 +71,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
+from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
 from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
 from mdcluster.core.rules.passes import (
@@ -80,6 +83,7 @@ from mdcluster.core.rules.passes import (
     stop_looking,
     without_looking,
 )
+from mdcluster.core.rules.placement import with_node, without_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.replacement import inherit, replacement_for
 from mdcluster.core.rules.reshape import set_raid_disks, set_size, settle_size
@@ -165,9 +169,9 @@ def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> A
 def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
         return f"{state.name} is already running; use --readonly without --assemble"
-    readonly = change.readonly or state.readonly
-    fits = state.active and state.readonly == readonly
-    started = state if fits else replace(state, active=True, readonly=readonly)
+    started = with_node(state, change.node)
+    if change.readonly and not state.readonly:
+        started = replace(started, readonly=True)
     if context.force and not state.running:
         started = _without_bits(started)  # an old copy that is taken has less than they tell
     return _with_runners(started, context.runners)
@@ -177,8 +181,9 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
     if not state.active:
         return state
     for life in state.running:
-        state = _without_runner(state, life)
-    return replace(state, active=False, readonly=False)
+        if change.node in (None, life.node):
+            state = _without_runner(state, life)
+    return without_node(state, change.node)
 
 
 # --- still ---------------------------------------------------------------------------------------
@@ -238,7 +243,7 @@ def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
 
 def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
     """With a bitmap slot for this life: the lowest free index."""
-    if not state.active:
+    if not state.is_started_on(life.node):
         return f"{state.name}: {life.node} cannot join a stopped array; --assemble it"
     if state.slot_of(life) is not None and state.running:
         return Reason(
@@ -277,14 +282,17 @@ def _without_kept_slots(state: ArrayState) -> ArrayState:
 def _without_slots(state: ArrayState) -> ArrayState:
     """Dead lives have left bits in all of them, and only who runs the array could resync those: so
     all of it is resynced instead of what the bits tell, and members recover from the beginning."""
+    return _resync_all(replace(state, slots=()))
+
+
+def _resync_all(state: ArrayState) -> ArrayState:
+    """Members may differ anywhere, including what a resync or a recovery has copied so far."""
     members = tuple(
         replace(m, by_bitmap=False, recovery_sectors=0) if m.state is MemberState.RECOVERING else m
         for m in state.members
     )
     resync = 0 if redundant(state) else None
-    return _without_bits(
-        replace(state, slots=(), sync=None, members=members, resync_sectors=resync)
-    )
+    return _without_bits(replace(state, sync=None, members=members, resync_sectors=resync))
 
 
 def _leave(state: ArrayState, change: LeaveRunner, context: _Context) -> ArrayState | str:
@@ -323,6 +331,8 @@ def _of_former(slot: Slot) -> Slot:
 def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArrayState | str:
     if not _runs(state, change):
         return state
+    if not state.trusts_bitmap:
+        return _resync_all(_without_runner(state, change.life))
     slots = tuple(replace(s, dirty=True) if s.life == change.life else s for s in state.slots)
     ended = replace(state, slots=slots, running=_less(state.running, change.life))
     if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
@@ -462,6 +472,8 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
     vacant = vacant_roles(state)
     if not vacant:
         return f"{refused}: its role was taken over; --remove and --add it as a spare"
+    if not state.writes_bitmap:
+        return f"{refused}: the array has no bitmap; --remove and --add it for a full recovery"
     if not member.by_bitmap:
         return (
             f"{refused}: the bitmaps do not cover all the writes it missed; --remove and --add it "
@@ -509,7 +521,7 @@ def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
 
 def _settle(state: ArrayState) -> ArrayState:
     if not state.running:
-        state = settle_size(state)  # nobody has another one
+        state = settle_bitmap(settle_size(state))  # nobody has another one
     return end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
 
 
@@ -530,7 +542,7 @@ def _take_over(state: ArrayState) -> ArrayState:
 
 def _forget_bits(state: ArrayState) -> ArrayState:
     """No re-add by bitmap once bits may have been cleared, or the role is not certain."""
-    if vacant_roles(state) and (state.level == 1 or state.degraded == 1):
+    if state.trusts_bitmap and vacant_roles(state) and (state.level == 1 or state.degraded == 1):
         return state
     return _without_bits(state)
 
@@ -571,4 +583,6 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] =
     SetRaidDisks: lambda state, change, context: set_raid_disks(state, change, context.force),
     SetSize: lambda state, change, _: set_size(state, change),
     SettleSize: lambda state, *_: settle_size(state),
+    SetBitmap: lambda state, change, _: set_bitmap(state, change),
+    SettleBitmap: lambda state, *_: settle_bitmap(state),
 }

@@ -7,6 +7,7 @@ from mdcluster.core.model import (
     ARRAYS_MAX,
     MEMBERS_MAX,
     ArrayState,
+    BitmapMode,
     CreateArray,
     DeviceId,
     Member,
@@ -46,6 +47,7 @@ def create(change: CreateArray) -> ArrayState:
         updated_s=change.now_s,
         next_number=len(members),
         set_name=change.set_name,
+        bitmap=BitmapMode.INTERNAL if change.bitmap else BitmapMode.NONE,
     )
     state = replace(state, slot_pages=pages_needed(state))
     if change.assume_clean or not redundant(state):

@@ -24,7 +24,7 @@ class Policy(Flag):
     NEEDS_APPLIED = auto()
     """Waits until every node has applied the array's earlier commits."""
     NEEDS_SETTLED_SIZE = auto()
-    """Waits until a resize has reached every node."""
+    """Waits until a resize, or a new bitmap, has reached every node."""
     CHANGES_VOTERS = auto()
     """Waits until a quorum of the new voters has stored every committed entry."""
     STOPS_SYNC = auto()
@@ -59,7 +59,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.AdoptArray: Policy.NONE,
     model.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
     model.StartArray: Policy.RECORD_NOOP,
-    model.StopArray: Policy.RECORD_NOOP,
+    model.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
     model.SetReadonly: _readonly,
     model.SetPaused: _pause,
     model.FailMember: _fail,
@@ -78,6 +78,8 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.SetRaidDisks: _RESHAPE,
     model.SetSize: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
     model.SettleSize: Policy.NEEDS_APPLIED,
+    model.SetBitmap: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
+    model.SettleBitmap: Policy.NEEDS_APPLIED,
     model.BindVoter: Policy.CHANGES_VOTERS,
     model.AddVoter: Policy.CHANGES_VOTERS,
     model.RemoveVoter: Policy.CHANGES_VOTERS,

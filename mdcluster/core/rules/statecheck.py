@@ -182,6 +182,7 @@ def _run_problems(state: ArrayState) -> Iterator[str]:
     if state.released and (state.active or state.slots):
         yield "it is released, yet the cluster uses it"
     yield from _slot_problems(state)
+    yield from _placement_problems(state)
     owners = {slot.life for slot in state.slots}
     for life in state.running:
         if life not in owners:
@@ -189,7 +190,18 @@ def _run_problems(state: ArrayState) -> Iterator[str]:
     yield from _sync_problems(state)
 
 
+def _placement_problems(state: ArrayState) -> Iterator[str]:
+    if state.started_on and (state.stopped_on or not state.active):
+        yield "it is both started and stopped on single nodes"
+    for life in state.running if state.active else ():
+        if not state.is_started_on(life.node):
+            yield f"{life.node} runs it, but it is stopped there"
+
+
 def _slot_problems(state: ArrayState) -> Iterator[str]:
+    relied_on = any(s.dirty for s in state.slots) or any(m.by_bitmap for m in state.members)
+    if relied_on and not state.trusts_bitmap:
+        yield "a resync or re-add relies on bitmaps, but it has none"
     yield from _twice("slot index", (slot.index for slot in state.slots))
     yield from _twice("slot of incarnation", (slot.life for slot in state.slots))
     yield from _twice("kept slot", state.kept_slots)

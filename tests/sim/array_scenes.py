@@ -1,0 +1,46 @@
+"""Scenes for stops on single nodes and for arrays without bitmaps; see scenes.py."""
+
+from mdcluster.core.model import BitmapMode, SetBitmap, StopArray
+from tests.sim.scenes import _others, _writer
+
+
+def stop_while_mounted(run):
+    """A stop on all nodes, while one has the array mounted."""
+    world = run.world
+    for array in world.hosts[0].md.arrays.values():
+        array.mounted = True
+        world.workload.wish(StopArray(array.uuid))
+
+
+def writer_stops_in_resync(run):
+    """The writer stops a new array for itself while it is copying."""
+    world, writer = run.world, run.world.hosts[_writer(run)]
+    world.workload.pause_us = 500_000
+    uuid = world.workload.create(2)
+    for disk in list(world.disks.values())[-2:]:
+        disk.slow_us = 20_000
+
+    def stop():
+        array = writer.md.arrays.get(uuid)
+        if array is None or array.sync is None or not array.sync.copying:
+            world.after_us(5_000, stop)
+        else:
+            world.workload.wish(StopArray(uuid, writer.node), at=writer)
+
+    stop()
+
+
+def crash_while_bitmap_is_added(run):
+    """A follower dies in the middle of writes, before it has applied the new bitmap."""
+    world = run.world
+    host, uuid = world.hosts[_others(run, _writer(run))[0]], world.workload.arrays[0]
+    next(iter(world.disks.values())).slow_us = 60_000
+
+    def crash():
+        if all(state.bitmap is BitmapMode.NONE for state in world.check.newest_arrays()):
+            world.after_us(1_000, crash)
+        else:
+            host.crash()
+
+    world.after_us(300_000, world.workload.wish, SetBitmap(uuid, True))
+    crash()
