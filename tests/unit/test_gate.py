@@ -142,6 +142,8 @@ WRITERS = {
     "mdcluster/fence/watchdog.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
     "daemon/mdstat.py": "the copy of /proc/mdstat in the run directory",
+    "daemon/sandbox.py": "logs and pid files of --sandbox",
+    "daemon/sandbox_files.py": "configuration and empty disk images of a new sandbox",
     "tools/live/monitor.py": "the pid file, and /dev/null, of --monitor --daemonise",
     "tools/pages.py": "the pages and completions of a checkout, made anew",
     "tools/output.py": "/dev/null in place of a closed stdout",
