@@ -15,6 +15,7 @@ from typing import Final
 
 from mdcluster.config.clusterips import load_cluster_file
 from mdcluster.config.errors import ConfigError, StateInUseError
+from mdcluster.config.keystore import keygen
 from mdcluster.config.settings import load_settings
 from mdcluster.mesh.errors import MeshError
 
@@ -76,7 +77,10 @@ def _create(root: Path) -> None:
     ports = list(islice(filter(_is_free, random.sample(PORTS, 100)), len(NODES)))
     if len(ports) < len(NODES):
         raise MeshError("cannot listen on 127.0.0.1; check that the loopback interface is up")
-    lines = (f"127.0.0.1:{port} {name}\n" for port, name in zip(ports, NODES, strict=True))
+    lines = (
+        f"127.0.0.1:{port} {name} key={keygen(root / name / 'state').public}\n"
+        for port, name in zip(ports, NODES, strict=True)
+    )
     (root / "clusterips").write_text("".join(lines))
 
 

@@ -126,6 +126,20 @@ def test_switch_on_rotate_and_revoke_under_writers(tmp_path, capsys):
             roll_out(writer)
 
 
+def test_a_deleted_line_loses_its_key_once_the_node_has_left(tmp_path):
+    with ProofCluster(tmp_path, default_timings=True) as cluster:
+        cluster.use_keys()
+        cluster.start_all()
+        create(cluster, "r")
+        writer = cluster.writer()
+        stays = next(daemon for daemon in cluster.living if daemon is not writer)
+        cluster.write_clusterips([writer.name, stays.name])
+        assert "key=revoked" in reload(stays)
+        reload(writer)
+        cluster.until(lambda: "unknown-key" in refused(writer), "its key is refused")
+        assert writer.status().quorum.voters == 2
+
+
 def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
     with ProofCluster(tmp_path, default_timings=True) as cluster:
         plain = cluster.clusterips.read_text()
