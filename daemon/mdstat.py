@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -30,6 +31,8 @@ log = logging.getLogger("mdcluster.daemon")
 
 KERNEL_FILE: Final = Path("/proc/mdstat")
 TICK_S: Final = 1.0
+LOOP_SHARE: Final = 0.01
+"""The share of the event loop's time that refreshes may take when commits come in bursts."""
 DEADLINE_MS: Final = 15_000
 KERNEL_BYTES_MAX: Final = 1 << 20
 
@@ -51,6 +54,7 @@ class MdstatCopy:
         self._kernel = _KernelFile(bind or KERNEL_FILE, own)
         self._workers = Workers()  # the kernel may not answer
         self._text = ""
+        self._cost_s = 0.0
         self._problem = ""
         self._changed = asyncio.Event()
         self._turn = asyncio.Lock()
@@ -65,6 +69,7 @@ class MdstatCopy:
         while True:
             self._changed.clear()
             await self._look()
+            await asyncio.sleep(min(self._cost_s / LOOP_SHARE, TICK_S))
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), TICK_S)
 
@@ -78,7 +83,9 @@ class MdstatCopy:
         async with self._turn:
             if self._closed:
                 return
+            began_s = time.thread_time()
             call = partial(self._publish, self._source())
+            self._cost_s = time.thread_time() - began_s
             try:
                 await self._workers.run(str(self._file), DEADLINE_MS, call)
                 self._problem = ""

@@ -45,7 +45,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
-from mdcluster.core.view import NodeView
+from mdcluster.core.view import NodeView, view_of
 from mdcluster.daemon.fencing import start_fencing
 from mdcluster.daemon.host import doubts
 from mdcluster.daemon.keys import plain_text_warnings
@@ -69,6 +69,7 @@ from mdcluster.runtime.changes import Changes
 from mdcluster.runtime.executor import Executor
 from mdcluster.runtime.handler import Handler, Surroundings
 from mdcluster.runtime.history import History
+from mdcluster.runtime.latency import TimedJournal
 from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import StartRecord, Store
@@ -236,7 +237,8 @@ class Service:
             alone=here_alone,
         )
         owned.push_async_callback(self._close_devices, driver, members)
-        self._runtime = runtime = self._runtime_of(me, node, gate, store, watchdog)
+        journal = TimedJournal(store, str(store.path))
+        self._runtime = runtime = self._runtime_of(me, node, gate, journal, watchdog)
         owned.enter_context(told_of_threads(runtime.broken))
         history = History(settings.paths.state_dir, lambda: node.ledger.term)
         owned.callback(history.close)
@@ -257,7 +259,7 @@ class Service:
         owned.push_async_callback(runtime.close)
         self._peers = peers = self._peers_of(runtime, node, store)
         runtime.attach(peers.mesh, executor)
-        await self._open_doors(owned, runtime, node, peers, members, driver, history)
+        await self._open_doors(owned, runtime, node, peers, members, driver, history, journal)
         # Not before: a start that fails again and again would drive all else out of the history.
         start = store.memory.start.starts
         observe.tell("daemon_started", {"start": start, "version": VERSION})
@@ -362,14 +364,19 @@ class Service:
         )
 
     def _runtime_of(
-        self, me: Life, node: Node, gate: Gate, store: Store, watchdog: Watchdog | NoWatchdog
+        self,
+        me: Life,
+        node: Node,
+        gate: Gate,
+        journal: TimedJournal,
+        watchdog: Watchdog | NoWatchdog,
     ) -> Runtime:
         timing = self._settings.timing
         runtime = Runtime(
             me,
             node,
             gate,
-            store,
+            journal,
             retry_min_ms=timing.retry_min_ms,
             retry_max_ms=timing.retry_max_ms,
             write_deadline_ms=timing.write_deadline_ms,
@@ -409,9 +416,10 @@ class Service:
         members: Members,
         driver: MdDriver,
         history: History,
+        journal: TimedJournal,
     ) -> None:
         """The mesh and the control socket; before them nothing can happen."""
-        paths, view = self._settings.paths, node.view
+        paths, view = self._settings.paths, partial(view_of, node, with_waits=False)
         handler: Handler  # it tells the copy what to show, and waits until that is shown
         mdstat = MdstatCopy(
             paths.run_dir,
@@ -429,7 +437,10 @@ class Service:
             with_mesh=peers.with_mesh,
             version=VERSION,
         )
-        handler = Handler(runtime, view, Requests(members, view), around)
+        handler = Handler(
+            runtime, node.view, Requests(members, view), around, view, journal.waiting
+        )
+        runtime.inquiry.local_waits = handler.local_waits
         entries = node.ledger.entries.values()
         runtime.on_commit = Changes(entries, handler.names, partial(_boots, runtime, view)).take
         for text in group_warnings(self._settings.control.read_group):

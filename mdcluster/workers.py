@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import queue
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -26,6 +27,8 @@ class AccessLateError(MdclusterError):
 THREADS_MAX = 128
 SPARE_MAX = 8
 """Threads kept for the next accesses: starting one takes longer than a write of 4 KiB."""
+QUICK_S = 0.02
+"""Accesses start SPARE_MAX at a time; one that takes longer than this lets the next one start."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
@@ -45,8 +48,10 @@ class Workers:
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
         self._turns: dict[str, _Turn] = {}
         self._threads = 0
+        self._started_s = 0.0  # of the newest access
         self._threads_max = threads_max
         self._spare = 0
+        self._starting = asyncio.Semaphore(SPARE_MAX)
         self._jobs: _Jobs = queue.SimpleQueue()
         self._idle = asyncio.Event()
         self._idle.set()
@@ -92,19 +97,32 @@ class Workers:
         except BaseException:
             self._leave(key, turn)
             raise
-        if self._threads >= self._threads_max:
-            turn.lock.release()
-            self._leave(key, turn)
-            raise AccessLateError(f"{key}: {self._threads} device I/O requests are hung")
-        future = self._start(key, turn, call)
-        while True:
+        future: asyncio.Future[T] | None = None
+        queued_s = loop.time()
+        try:
+            async with self._starting:
+                await self._until_room(key, deadline_ms)
+                end_s += loop.time() - queued_s  # our own queue is not the device's fault
+                future = self._start(key, turn, call)
+                await asyncio.wait({future}, timeout=min(QUICK_S, deadline_ms / 1000))
+        finally:
+            if future is None:
+                turn.lock.release()
+                self._leave(key, turn)
+        while not future.done():
             done, _ = await asyncio.wait({future}, timeout=max(end_s - loop.time(), 0))
-            if done:
-                return future.result()
-            if not goes_on():
+            if not done and not goes_on():
                 turn.late = True
                 raise _late(key, deadline_ms)
             end_s += deadline_ms / 1000
+        return future.result()
+
+    async def _until_room(self, key: str, deadline_ms: int) -> None:
+        """Busy threads are waited for: an error here would fail a healthy member."""
+        while self._threads >= self._threads_max:
+            if (time.monotonic() - self._started_s) * 1000 >= deadline_ms:
+                raise AccessLateError(f"{key}: {self._threads} device I/O requests are hung")
+            await asyncio.sleep(QUICK_S)
 
     def _leave(self, key: str, turn: _Turn) -> None:
         turn.users -= 1
@@ -140,6 +158,7 @@ class Workers:
                 loop.call_soon_threadsafe(returned, result, error)
 
         self._threads += 1
+        self._started_s = time.monotonic()
         self._idle.clear()
         self._give_thread(work)
         return future

@@ -42,7 +42,7 @@ def why_lines(waiting: Sequence[Waiting]) -> Iterator[str]:
 def why_text(data: WhyData) -> str:
     """What --why prints, ending in a newline."""
     lines = [*why_lines(data.waiting)] or ["nothing waits"]
-    if data.writer not in ("", data.node):
+    if data.writer not in ("", data.node, *data.answered):
         lines.append(
             one_line(
                 f"as {data.node} sees it; of changes and passes the writer knows: {data.writer}"

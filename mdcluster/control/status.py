@@ -89,3 +89,4 @@ class WhyData(NamedTuple):
     waiting: tuple[Waiting, ...]
     node: str = ""
     writer: str = ""
+    answered: tuple[str, ...] = ()  # the other nodes whose waits are included

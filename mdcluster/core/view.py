@@ -49,8 +49,8 @@ class NodeView:
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
 
 
-def view_of(node: "Node") -> NodeView:
-    """Taken between two steps; costs nothing unless asked for."""
+def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
+    """Taken between two steps. The waits cost time in proportion to arrays times nodes."""
     ledger, replica, election = node.ledger, node.replica, node.election
     membership = node.membership
     return NodeView(
@@ -73,7 +73,7 @@ def view_of(node: "Node") -> NodeView:
         passes=tuple(
             (array, *pass_.progress()) for array, pass_ in sorted(node.keeper.passes.items())
         ),
-        waiting=tuple(waits(node)),
+        waiting=tuple(waits(node)) if with_waits else (),
         names=tuple(sorted(node.env.names.items())),
         up=frozenset(membership.up),
         levels=tuple(node.upgrade.levels.items()),

@@ -67,6 +67,8 @@ class Registry:
         self._scanned_at_ms: float | None = None
         self.after_look: Callable[[Look], Awaitable[Look | None]] | None = None
         """May amend a look, or return None to have the device read again."""
+        self._scans_begun = 0
+        self._last_scan: tuple[int, tuple[Look, ...]] = (0, ())
         self._turn = asyncio.Lock()
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
 
@@ -161,8 +163,16 @@ class Registry:
         return tuple(await asyncio.gather(*(self.look(path, probe=probe) for path in paths)))
 
     async def scan(self, hints: Iterable[str] = ()) -> tuple[Look, ...]:
-        """Look at everything now; what was seen is remembered. Scans come one after the other."""
+        """Look at everything now; what was seen is remembered. Scans come one after the other.
+
+        Callers share a scan that began after they asked: a node joins all its arrays at once.
+        """
+        hints, asked = tuple(hints), self._scans_begun
         async with self._turn:
+            number, looks = self._last_scan
+            if number > asked and {one.path for one in looks}.issuperset(hints):
+                return looks
+            self._scans_begun += 1
             named = (*hints, *self._hints.values(), *self._paths.values())
             try:
                 paths = await self._workers.run(
@@ -173,6 +183,7 @@ class Registry:
             looks = await self.look_all(paths, probe=False)
             self._scanned_at_ms = _now_ms()
             self._learn(looks)
+            self._last_scan = self._scans_begun, looks
             return looks
 
     def _learn(self, looks: Iterable[Look]) -> None:

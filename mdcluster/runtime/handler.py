@@ -60,10 +60,13 @@ from mdcluster.requests.names import find_array, find_nodes, shown, with_paths
 from mdcluster.requests.speed import Speeds
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
+from mdcluster.runtime.inquiry import merged
 from mdcluster.runtime.loop import Runtime
 
 KEPT_MAX: Final = 256
 """Wishes of proposals that are remembered, for retries."""
+LOOK_SHARE: Final = 0.02
+"""The share of the event loop's time that dating the waits may take."""
 LOOK_S: Final = 0.1
 """How soon after something has happened it is looked what that means."""
 PROGRESS_S: Final = 0.25
@@ -98,9 +101,15 @@ class Handler:
         view: Callable[[], NodeView],
         requests: Requests,
         around: Surroundings,
+        brief_view: Callable[[], NodeView] | None = None,
+        slow_disk: Callable[[str], tuple[Waiting, ...]] = lambda _node: (),
     ) -> None:
+        """brief_view: `view` without the waits, which are costly."""
         self._runtime = runtime
         self._view = view
+        self._brief = brief_view or view
+        self._slow_disk = slow_disk
+        self._look_s = LOOK_S
         self._requests = requests
         self._around = around
         self._speeds = Speeds()
@@ -123,9 +132,9 @@ class Handler:
             await self._about_array(verb, args, sink)
         elif isinstance(args, HistoryArgs):
             sink.done("", self._around.history(args.after))
+        elif verb is Verb.WHY:
+            sink.done("", await self._why_everywhere())
         elif isinstance(args, NoArgs | EventsArgs):
-            if verb is Verb.WHY:
-                await self._around.registry.refresh()
             sink.done("", self._look(verb))
         else:
             assert isinstance(args, ChangeArgs)
@@ -144,15 +153,13 @@ class Handler:
                 return views.arrays(view)
             case Verb.MDSTAT:
                 return views.mdstat(view, here, self._speeds)
-            case Verb.WHY:
-                return self._why(view)
             case _:
                 raise RequestError(f"{verb} cannot be asked of this daemon")
 
     def mdstat(self) -> MdstatData:
         """All arrays, without what only the driver knows (clean or active: /proc/mdstat has
         neither)."""
-        view, registry = self._view(), self._around.registry
+        view, registry = self._brief(), self._around.registry
         here = views.Here(boottime_ms(), registry.paths, registry.numbers)
         views.note_progress(view, self._speeds, here.now_ms)
         return views.mdstat(view, here, self._speeds)
@@ -160,12 +167,26 @@ class Handler:
     def _waiting(self, view: NodeView) -> tuple[Waiting, ...]:
         return self._why(view).waiting
 
+    def local_waits(self) -> tuple[Waiting, ...]:
+        return self._waiting(self._view())
+
+    async def _why_everywhere(self) -> WhyData:
+        await self._around.registry.refresh()
+        view = self._brief()
+        answers = await self._runtime.inquiry.ask(view.up - view.suspects)
+        names = views.names_of(view)
+        return merged(self._why(self._view()), {names[n]: waits for n, waits in answers.items()})
+
     def _why(self, view: NodeView) -> WhyData:
         """All that waits, and since when."""
         around = self._around
         owned, strangers = around.registry.owned, around.driver.strangers
         found = views.why(view, self._runtime.persist_problem, owned, strangers, self._refused())
-        told = tuple(w._replace(reason=self._with_paths(w.reason)) for w in found.waiting)
+        places = views.states_of(view), around.registry.paths, around.registry.former_paths
+        reasons = {text: with_paths(text, *places) for text in {w.reason for w in found.waiting}}
+        told = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)
+        if not self._runtime.persist_problem:
+            told += self._slow_disk(view.name)
         return found._replace(waiting=self._waits.dated(told, boottime_ms()))
 
     async def _about_array(self, verb: Verb, args: ArrayArgs, sink: ReplySink) -> None:
@@ -232,7 +253,7 @@ class Handler:
             await asyncio.wait_for(self._changed.wait(), PROGRESS_S)
 
     def _array(self, name: str) -> ArrayState:
-        return find_array(views.states_of(self._view()), name)
+        return find_array(views.states_of(self._brief()), name)
 
     def _observe(self, kind: str, facts: observe.Facts) -> None:
         """Something happened: who waits looks again."""
@@ -240,17 +261,19 @@ class Handler:
             self._changed.set()
         if not self._looks:
             self._looks = True
-            asyncio.get_running_loop().call_later(LOOK_S, self._look_around)
+            asyncio.get_running_loop().call_later(self._look_s, self._look_around)
 
     def _look_around(self) -> None:
         """Note since when things are as they are; speeds are of what was seen. One look for all
         that happens together: with many arrays it costs milliseconds, which the core needs."""
         self._looks = False
+        began_s = time.thread_time()
         view = self._view()
         self._waiting(view)
         self._nodes_since(view)
         self._updates(view)
         views.note_progress(view, self._speeds, boottime_ms())
+        self._look_s = max(LOOK_S, (time.thread_time() - began_s) / LOOK_SHARE)
 
     def _here(self) -> views.Here:
         registry = self._around.registry
@@ -262,8 +285,8 @@ class Handler:
             statuses=self._statuses(),
             links=self._links(),
             spectators=self._around.spectators(),
-            since_s=self._nodes_since(self._view()),
-            updated_s=self._updates(self._view()),
+            since_s=self._nodes_since(self._brief()),
+            updated_s=self._updates(self._brief()),
         )
 
     def _nodes_since(self, view: NodeView) -> Mapping[NodeId, int]:
@@ -481,7 +504,7 @@ class Handler:
 
     def names(self) -> Names:
         """How nodes and devices are called now."""
-        view = self._view()
+        view = self._brief()
         nodes = views.names_of(view)
         writer = self._runtime.me.node if view.role == views.WRITER else view.writer
         return Names(
@@ -511,7 +534,7 @@ class Handler:
             forget()
 
     def _with_paths(self, text: str) -> str:
-        registry, arrays = self._around.registry, views.states_of(self._view())
+        registry, arrays = self._around.registry, views.states_of(self._brief())
         return with_paths(text, arrays, registry.paths, registry.former_paths)
 
     def _outcome(self, args: Args, wishes: tuple[Wish, ...] | None = None) -> Any:

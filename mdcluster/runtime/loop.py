@@ -52,6 +52,8 @@ from mdcluster.errors import MdclusterError
 from mdcluster.fence.watchdog import NoWatchdog
 from mdcluster.gate import Gate, boottime_ms
 from mdcluster.runtime import observe
+from mdcluster.runtime.inbox import Inbox
+from mdcluster.runtime.inquiry import Inquiry, WhyReply, WhyRequest
 from mdcluster.runtime.lane import Journal, Lane
 from mdcluster.runtime.ports import Core, Feeder, PeerMesh
 from mdcluster.runtime.store import StartRecord
@@ -65,7 +67,8 @@ PENDING_MAX = 8192
 ASKERS_MAX = 1024
 NEVER_MS = 1 << 62
 
-CODEC = Codec(MESSAGES)
+WIRE_CLASSES = (*MESSAGES, WhyRequest, WhyReply)
+CODEC = Codec(WIRE_CLASSES)
 
 TOO_MUCH = "too many changes in one request; split it into several; nothing was changed"
 
@@ -135,6 +138,8 @@ class Runtime:
         )
         self._mesh: PeerMesh | None = None
         self._executor: EffectStarter | None = None
+        self._inbox = Inbox(self._deliver)
+        self.inquiry = Inquiry(self._send_inquiry)
         self._pending: deque[Event] = deque()
         self._stepping = True  # not before `start`
         self._timer = CoreTimer(clock_ms, self._on_timer)
@@ -168,6 +173,7 @@ class Runtime:
         """Shut the gate, then stop everything that was started here."""
         self.gate.shut()
         self._timer.stop()
+        self._inbox.clear()
         await self._lane.close()
         if self.persisting:
             log.error(
@@ -247,21 +253,33 @@ class Runtime:
         self.feed(PeerUp(life, name, start, level))
 
     def peer_down(self, node: str) -> None:
+        self._inbox.flush(node)
         self.lives.pop(node, None)
         self.feed(PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
         """A payload of a peer that is up. What the codec refuses is counted, said once, dropped."""
-        life = self.lives.get(node)
-        if life is None:
-            return
+        if node in self.lives:
+            self._inbox.put(node, payload)
+
+    def _deliver(self, node: str, payload: bytes) -> None:
+        life = self.lives[node]
         try:
             message = CODEC.decode(payload)
         except WireError as bad:
             if self._mesh is not None:
                 self._mesh.refuse_payload(node, str(bad))
             return
-        self.feed(Received(life, message))  # type: ignore[arg-type]
+        if isinstance(message, WhyRequest | WhyReply):
+            self.inquiry.receive(life.node, message)
+        else:
+            self.feed(Received(life, message))  # type: ignore[arg-type]
+
+    def _send_inquiry(self, node: NodeId, message: WhyRequest | WhyReply) -> bool:
+        level = self._levels.get(node, 0)
+        if self._mesh is None or level < message.SINCE:
+            return False
+        return self._mesh.send(node, _codec(level).encode(message))
 
     # From clients.
 
@@ -366,7 +384,7 @@ class Runtime:
 
 @cache
 def _codec(level: int) -> Codec:
-    return CODEC if level == LEVEL else Codec(MESSAGES, level=level)
+    return CODEC if level == LEVEL else Codec(WIRE_CLASSES, level=level)
 
 
 def _encode(message: Message, level: int = LEVEL) -> bytes:

@@ -9,6 +9,7 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
   (SIGSTOP, by itself) right between the check of the lease and the write; the file is gone then.
   Once the process goes on, that write waits as many milliseconds as the file says.
 * ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
+* ``slow-journal``: the same for every write to the journal.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 """
 
@@ -31,6 +32,7 @@ from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
+from mdcluster.runtime.store import Store
 from tests.cluster.faulty_daemon_env import ENVIRONMENT
 
 _WRITE_ALL = device.DeviceWriter._write_all
@@ -60,9 +62,9 @@ class Recorder:
         time.sleep(late_ms / 1000)
         self.note("thawed", kind=kind)
 
-    def slow_copy_s(self) -> float:
+    def slow_s(self, kind: str) -> float:
         try:
-            return int((self.directory / "slow-copy").read_text()) / 1000
+            return int((self.directory / f"slow-{kind}").read_text()) / 1000
         except FileNotFoundError:
             return 0.0
 
@@ -111,7 +113,7 @@ class WatchedFaults(Faults):
             raise OSError(errno.EIO, "Input/output error (injected)", access.path)
         if (access.direction, access.purpose) == (Direction.WRITE, Purpose.COPY):
             RECORDER.freeze_if_asked("copy")
-            time.sleep(RECORDER.slow_copy_s())
+            time.sleep(RECORDER.slow_s("copy"))
             RECORDER.note("copy", member=name, lo=access.lo_sectors, hi=access.hi_sectors)
 
 
@@ -135,11 +137,18 @@ def watched_open(path: str, flags: int) -> tuple[int, bool]:
     return _OPEN(path, flags)
 
 
+def slow_append(store: Store, records: Any) -> None:
+    time.sleep(RECORDER.slow_s("journal"))
+    _APPEND(store, records)
+
+
 _OPEN = device._open
+_APPEND = Store.append
 
 if __name__ == "__main__":
     setattr(device, "_open", watched_open)  # noqa: B010
     setattr(service, "Gate", WatchedGate)  # noqa: B010 - not for sale in the service's interface
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
+    setattr(Store, "append", slow_append)  # noqa: B010
     RECORDER.note("start", at_s=time.time())
     sys.exit(main.main())

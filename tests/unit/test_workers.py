@@ -62,6 +62,13 @@ async def test_waiting_for_a_turn_has_the_same_deadline() -> None:
     assert await workers.run("a", 1000, lambda: 3) == 3
 
 
+async def test_more_healthy_devices_than_threads_take_turns() -> None:
+    """A new writer writes the superblocks of all arrays at once."""
+    workers = Workers(threads_max=2)
+    runs = (workers.run(str(number), 10_000, lambda: workers.outstanding) for number in range(20))
+    assert max(await asyncio.gather(*runs)) <= 2
+
+
 async def test_lost_threads_are_bounded() -> None:
     workers, go = Workers(threads_max=2), threading.Event()
     for key in "ab":

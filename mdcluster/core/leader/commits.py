@@ -73,6 +73,8 @@ from mdcluster.core.writer import Writer
 HERITAGE_MAX = 8
 REFUSED_MAX = 256
 """Refused proposals that are remembered, for retries that crossed the refusal."""
+ANSWER_MS = 5
+"""Time allowed for each outstanding answer before anything is sent again."""
 PROJECT_TIMER = "project"
 PROJECT_AGAIN_MAX_MS = 8_000
 """Longest wait before superblocks that could not be written are written again."""
@@ -598,7 +600,13 @@ class Commits:
     def _backoff(self, track: Track, *, restart: bool) -> None:
         t = self._env.timing
         track.wait_ms = t.retry_min_ms * 2 if restart else min(track.wait_ms * 2, t.retry_max_ms)
-        self._env.after(("commit", track.key), track.wait_ms)
+        self._env.after(("commit", track.key), max(track.wait_ms, self._backlog_ms()))
+
+    def _backlog_ms(self) -> int:
+        """How long answers may take with so many commits in flight; retries would add to that."""
+        busy = sum(1 for t in self.tracks.values() if t.open or t.entry is not None)
+        answers = max(busy, len(self._recommits)) * len(self._membership.up)
+        return min(answers * ANSWER_MS, self._env.timing.apply_deadline_ms // 2)
 
     def on_timer(self, key: str) -> None:
         track = self.tracks.get(key)
@@ -656,7 +664,8 @@ class Commits:
         due_ms = self._caught_up_ms.get(node, 0)
         if not self._election.ready or self._env.now_ms < due_ms:
             return
-        self._caught_up_ms[node] = self._env.now_ms + 2 * self._env.timing.heartbeat_ms
+        pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
+        self._caught_up_ms[node] = self._env.now_ms + pause_ms
         life = self._membership.lives.get(node)
         for track in self.tracks.values():
             if track.committed is None or not track.is_told:

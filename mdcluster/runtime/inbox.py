@@ -1,0 +1,77 @@
+"""The queue between the mesh and the core, which keeps heartbeats ahead of per-array work.
+
+Messages are handled in short slices. In between, the event loop reads its sockets and runs its
+timers, and messages about leases and elections bypass the queue. The protocol tolerates that
+reordering, and the loss of messages when the queue is full.
+"""
+
+import asyncio
+import time
+from collections import OrderedDict
+from collections.abc import Callable
+
+import msgpack  # type: ignore[import-untyped]
+
+from mdcluster.core import messages
+
+SLICE_S = 0.005
+QUEUE_MAX = 16_384
+QUEUE_MAX_BYTES = 64 << 20
+
+# An encoded message begins with a one-byte array header and its class name.
+_URGENT_TAGS = tuple(
+    msgpack.packb(kind.__name__)
+    for kind in (
+        messages.Beat,
+        messages.BeatAck,
+        messages.PreVote,
+        messages.PreVoteReply,
+        messages.RequestVote,
+        messages.Vote,
+    )
+)
+
+
+class Inbox:
+    """Payloads of peers in order of arrival. A retransmission of one that waits is dropped."""
+
+    def __init__(self, deliver: Callable[[str, bytes], None]) -> None:
+        self._deliver = deliver
+        self._queue: OrderedDict[tuple[str, bytes], None] = OrderedDict()
+        self._size_bytes = 0
+        self._slice_end_s: float | None = None
+
+    def put(self, node: str, payload: bytes) -> None:
+        if payload.startswith(_URGENT_TAGS, 1) or (self._has_time() and not self._queue):
+            self._deliver(node, payload)
+            return
+        full = len(self._queue) >= QUEUE_MAX or self._size_bytes >= QUEUE_MAX_BYTES
+        if not full and (node, payload) not in self._queue:
+            self._queue[node, payload] = None
+            self._size_bytes += len(payload)
+
+    def flush(self, node: str) -> None:
+        """Deliver what a departing peer sent, so that its next process is not credited with it."""
+        for item in [item for item in self._queue if item[0] == node]:
+            self._take(item)
+
+    def clear(self) -> None:
+        self._queue.clear()
+        self._size_bytes = 0
+
+    def _has_time(self) -> bool:
+        if self._slice_end_s is None:
+            self._slice_end_s = time.monotonic() + SLICE_S
+            asyncio.get_running_loop().call_soon(self._next_slice)
+            return True
+        return time.monotonic() < self._slice_end_s
+
+    def _next_slice(self) -> None:
+        self._slice_end_s = None
+        while self._queue and self._has_time():
+            self._take(next(iter(self._queue)))
+
+    def _take(self, item: tuple[str, bytes]) -> None:
+        del self._queue[item]
+        self._size_bytes -= len(item[1])
+        self._deliver(*item)

@@ -1,0 +1,51 @@
+"""Times the journal's writes, so that `mdcadm --why` can name a slow disk."""
+
+import time
+from collections.abc import Callable
+
+from mdcluster.control.arrays import Waiting
+from mdcluster.core.waits import Cause
+from mdcluster.runtime.lane import Journal
+from mdcluster.runtime.store import Record
+
+SLOW_S = 0.25
+"""Reported once two writes in a row took this long."""
+STALLED_S = 1.0
+"""Reported as soon as one write takes this long."""
+FORGET_S = 90.0
+"""Longer than the interval between the periodic commits of an idle array."""
+
+
+class TimedJournal:
+    """`append` runs in the lane's thread, `waiting` in the event loop."""
+
+    def __init__(
+        self, journal: Journal, path: str, clock_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._journal = journal
+        self._path = path
+        self._clock_s = clock_s
+        self._began_s: float | None = None
+        self._ended_s = 0.0
+        self._took_s = (0.0, 0.0)  # the last two writes
+
+    def append(self, records: list[Record]) -> None:
+        began_s = self._began_s = self._clock_s()
+        try:
+            self._journal.append(records)
+        finally:
+            self._ended_s = self._clock_s()
+            self._took_s = self._took_s[1], self._ended_s - began_s
+            self._began_s = None
+
+    def waiting(self, node: str) -> tuple[Waiting, ...]:
+        now_s, began_s, took_s = self._clock_s(), self._began_s, self._took_s
+        if began_s is not None and now_s - began_s >= STALLED_S:
+            fact = f"has been running for {now_s - began_s:.1f} s"
+        elif min(took_s) >= SLOW_S and now_s - self._ended_s < FORGET_S:
+            fact = f"took {took_s[1]:.1f} s"
+        else:
+            return ()
+        text = f"a slow disk delays commits and elections: a write to {self._path} {fact}"
+        ends = "the disk is faster; reduce its load, or move [paths] state_dir to another disk"
+        return (Waiting(node, text, 0, Cause.STATE_DIRECTORY.value, (node,), ends),)
