@@ -317,7 +317,7 @@ class KernelDriver:
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         target = self._of(array).array
-        if self.serial_holds and not reshape:
+        if target.is_old_md and not reshape:
             return ""
         key = f"members of {target.dir.name}"  # what is done to the array need not wait for this
         return await self._workers.run(key, self._deadline_ms, target.why_not_change)

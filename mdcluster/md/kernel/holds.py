@@ -8,13 +8,17 @@ itself, and with it whoever changes the array. Rules of this file:
 * no range is suspended while a failure is pending: Linux 6.1 would wait for ever;
 * whoever releases a write must not have to wait for what waits for that write. So nobody writes
   where md waits for all accesses (`whole_held`, `drained`), and what it waits for otherwise can be
-  let go (`free`).
+  let go (`free`);
+* a foreign write to `sync_action` (Debian's checkarray) copies nothing: `sync_max` rests at 0, and
+  while it is raised `sync_action` is read-only, because md would restart the sync below the window.
 """
 
+import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import partial
 from typing import Final
 
 from mdcluster.core.model import DeviceId
@@ -23,12 +27,16 @@ from mdcluster.md.kernel.copy import RefusedError, complete
 from mdcluster.md.kernel.state import (
     DEVICES_S,
     GIVE_UP_S,
+    OLD_MD,
     SAMPLE_GAP_S,
     TRY_S,
     Attached,
     KernelState,
     kernel_version,
 )
+from mdcluster.md.kernel.sysfs import set_writable
+
+log = logging.getLogger(__name__)
 
 READ_ERRORS_MAX: Final = 20
 """MD_DEFAULT_MAX_CORRECTED_READ_ERRORS of drivers/md/md.c."""
@@ -142,7 +150,11 @@ class KernelHolds(KernelState):
 
     def drained(self) -> AbstractContextManager[None]:
         """For what lets Linux wait for all accesses (since 6.7: md.c, mddev_suspend)."""
-        return self.whole_held() if kernel_version() >= (6, 7) else nullcontext()
+        return nullcontext() if self.is_old_md else self.whole_held()
+
+    @property
+    def is_old_md(self) -> bool:
+        return kernel_version() == OLD_MD
 
     def _want_whole(self, more: int) -> None:
         with self._counting:
@@ -268,9 +280,40 @@ class KernelHolds(KernelState):
         started is overlooked (md.c, action_store: del_work is not pending while it is carried out),
         and would go on as soon as sync_max is raised for the next one."""
         with self._keeping_others():
+            set_writable(self.dir.path / "sync_action", True)
             self.dir.write("sync_action", "frozen")
             patience_s = DEVICES_S if self.has_reason_to_wait else GIVE_UP_S
             self.until(self._is_still, "md does not stop copying", patience_s)
+            self.retry(partial(self.dir.write, "sync_min", 0))
+            self.retry(partial(self.dir.write, "sync_max", 0))
+        self._frozen = True
+
+    @property
+    def was_unfrozen(self) -> bool:
+        """By another program."""
+        at_rest = self._frozen and not (self.read_only or self.shut)
+        return at_rest and self.dir.read("sync_action") != "frozen"
+
+    def refreeze(self) -> None:
+        with self._thawing:
+            if self.was_unfrozen:
+                log.warning(
+                    "array %s: another program wrote to sync_action; nothing was copied, and it is "
+                    "frozen again. Use mdcadm --action for cluster arrays",
+                    self.name,
+                )
+                self.freeze()
+
+    def claim_sync(self) -> None:
+        """Before md is set up for a sync of ours, which `freeze` ends."""
+        self.refreeze()
+        with self._thawing:
+            self._frozen = False
+
+    def start_action(self, action: str) -> None:
+        """Unfreeze md, and lock other programs out of `sync_action` until `freeze`."""
+        self.dir.write("sync_action", action)
+        set_writable(self.dir.path / "sync_action", False)
 
     def _is_still(self) -> bool:
         if self.dir.read("sync_completed") == "none":

@@ -406,7 +406,7 @@ class KernelMembers(KernelHolds):
         the first member of a raid1, since Linux 6.9 even if that one recovers (raid1.c,
         choose_first_rdev): so none of those has a role meanwhile."""
         exposed = [m for m in self.recovering if not m.entry.replacement]
-        if not exposed or self.state.level != 1 or self._one_reader:
+        if not exposed or self.state.level != 1 or self.is_old_md:
             yield
             return
         with self.whole_held(), ExitStack() as roles:
@@ -447,10 +447,11 @@ class KernelMembers(KernelHolds):
     def _finish_recovery(self, members: Iterable[Attached]) -> None:
         """Let md see that nothing is left to copy. It must find nothing else to do, either."""
         self.keep_spares()
+        self.claim_sync()
         with self.balanced():
-            self.dir.write("sync_max", "max")
-            self.dir.write("sync_action", "recover")
             try:
+                self.dir.write("sync_max", "max")
+                self.start_action("recover")
                 self.until(
                     lambda: all("in_sync" in m.dir.flags for m in members),
                     "md did not take a recovered member in",

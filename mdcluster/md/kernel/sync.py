@@ -119,6 +119,7 @@ class KernelSync:
         return frozenset(member.device for member in self._copied())
 
     def _begin(self) -> None:
+        self._array.claim_sync()
         self._array.keep_spares()
         put = self._array.dir.write
         at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
@@ -135,7 +136,7 @@ class KernelSync:
         if self.kind in LOOKING:  # md's thread begins at 0 again, after it is said to run
             self._array.retry(partial(put, "sync_min", at))
         with self._array.whole_held():  # or md waits for accesses before it says that it began
-            put("sync_action", _ACTIONS[self.kind])
+            self._array.start_action(_ACTIONS[self.kind])
             self._array.until(self._has_begun, f"md did not begin the {self.kind}")
 
     def _forget_recovery(self) -> None:

@@ -67,6 +67,15 @@ def read_attribute(path: Path) -> str:
         raise AttributeFault(path, None, error) from None
 
 
+def set_writable(path: Path, on: bool) -> None:
+    """sysfs refuses even root to open a file for writing that has no write bit (fs/kernfs/file.c,
+    kernfs_fop_open). Raises AttributeFault."""
+    try:
+        path.chmod(0o644 if on else 0o444)
+    except OSError as error:
+        raise AttributeFault(path, "writable" if on else "read-only", error) from None
+
+
 def write_attribute(path: Path, value: str | int) -> None:
     """One write(2) of the whole text, as sysfs wants it. Raises AttributeFault."""
     text = str(value)

@@ -48,6 +48,7 @@ class Watch:
         self._told: dict[DeviceId, Doubt] = {}
         self._closing = threading.Event()
         self._wrote = False
+        self._refreezing = False
         self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         weakref.finalize(self, _close, self._wake_r, self._wake_w)  # anybody may wake it until then
         self._threads = [
@@ -78,9 +79,22 @@ class Watch:
             while not self._closing.is_set():
                 if signs.seen(self._array.members) or self._told:
                     self.look()
+                self._check_frozen()
                 signs.wait()
         finally:
             signs.close()
+
+    def _check_frozen(self) -> None:
+        """Freezing may wait for a failed write that only this thread can report."""
+        with contextlib.suppress(DriverError):  # the array is being stopped
+            if not self._refreezing and self._array.was_unfrozen:
+                self._refreezing = True
+                threading.Thread(target=self._refreeze, name="refreeze", daemon=True).start()
+
+    def _refreeze(self) -> None:
+        with contextlib.suppress(DriverError):  # retried at the next look
+            self._array.refreeze()
+        self._refreezing = False
 
     def look(self) -> None:
         """Tell what has failed since the last look."""

@@ -56,6 +56,7 @@ class FakeMd:
         for number in (0, 1):
             self.member(number, "in_sync")
         self.attribute("array_state", "active")
+        self.attribute("sync_action", "frozen")
         for end in ("lo", "hi"):
             self.attribute(f"suspend_{end}", "0")
 
@@ -673,3 +674,10 @@ def test_a_device_that_is_gone_is_told_but_by_no_spectator(
     shutil.rmtree(tmp_path / "block/md_data/md/dev-1/block")
     Watch(found, lambda device, *_: told.append(device)).look()
     assert told == ([] if spectator else [device(1)])
+
+
+@pytest.mark.parametrize(("version", "held"), [((6, 1), False), ((6, 6), True), ((5, 14), True)])
+def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, version, held):
+    monkeypatch.setattr(kernel_holds, "kernel_version", lambda: version)
+    with md.running(tmp_path).drained():
+        assert (("suspend_hi", str(SIZE_SECTORS)) in md.written) == held

@@ -304,6 +304,30 @@ class TestKernel(PortSuite, WalkSuite):
         await writing
 
     @pytest.mark.parametrize("level", [1, 10])
+    async def test_a_foreign_sync_action_copies_nothing(self, lab: KernelLab, level: int) -> None:
+        """`checkarray --cancel --all` writes idle to every array."""
+        action = Path("/sys/block/md_data/md/sync_action")
+        first, second = member(0).device, member(1).device
+        await lab.start(array(level=level))
+        lab.put(second, 0, os.urandom(SIZE_SECTORS * SECTOR))
+        before = lab.data_of(second)
+        await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+        for word in ("idle", "repair"):
+            action.write_text(word)
+            await until(lambda: action.read_text() == "frozen\n")
+            await asyncio.sleep(0.5)
+        assert lab.data_of(second) == before
+
+        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        await lab.driver.limit_sync(ARRAY, 1024)
+        with pytest.raises(PermissionError):
+            action.write_text("idle")
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        assert lab.data_of(second) == lab.data_of(first)
+        assert action.with_name("sync_max").read_text() == "0\n"
+
+    @pytest.mark.parametrize("level", [1, 10])
     async def test_a_new_daemon_takes_over_an_array_whose_writes_wait(
         self, lab: KernelLab, level: int
     ) -> None:
@@ -316,6 +340,7 @@ class TestKernel(PortSuite, WalkSuite):
         await lab.driver.pin_reads(ARRAY, False)
         await lab.driver.close()
         md = Path("/sys/block/md_data/md")
+        (md / "sync_action").chmod(0o644)
         (md / "sync_action").write_text("frozen")
         await until(lambda: (md / "array_state").read_text() == "write-pending\n")
         writing = asyncio.create_task(asyncio.to_thread(write, "/dev/md_data", 0, b"b" * BLOCK))
