@@ -40,17 +40,17 @@ if TYPE_CHECKING:
 
 EPILOG = """\
 signals:
-  SIGTERM, SIGINT  hand over, stop the arrays, say goodbye, exit; the kernel's arrays
-                   that are in use run on, and wait for the next daemon
-  SIGHUP           read clusterips, [resync] and [timing] again (a file with errors is not used)
+  SIGTERM, SIGINT  transfer the writer role, stop the arrays and exit; kernel arrays
+                   that are in use keep running and wait for the next daemon
+  SIGHUP           reload clusterips, [resync] and [timing]; a file with errors is ignored
 
 exit codes:
-  0 stopped in order          1 mistakes in the configuration, a self-test that fails
+  0 stopped cleanly           1 configuration error, or failed self-test
   2 state directory in use,   3 state directory not usable, or damaged
     wrong options
   4 address not available     5 control socket not available
   6 state directory is full   7 no such watchdog (yet)
-  70 internal fault
+  70 internal error
 """
 
 

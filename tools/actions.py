@@ -64,8 +64,8 @@ _MEMBER_TEXTS: Final = {
 _STILL: Final = {
     "readonly": "{array} is read-only on all nodes.",
     "readwrite": "{array} is writable.",
-    "pause": "{array} is paused: nothing is copied in it.",
-    "resume": "{array} goes on with what is due.",
+    "pause": "{array} is paused: no resync, recovery or spare activation.",
+    "resume": "{array} is resumed.",
 }
 _NODE_VERBS: Final = {
     "transfer": (Verb.TRANSFER, "{node} is the writer now."),
@@ -156,7 +156,9 @@ class Changer:
         self._check_level()
         if self._command.has("bitmap"):
             name = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail).name
-            raise RefusedError(Verb.GROW, f"bitmap already present on {device_of(name)}")
+            raise RefusedError(
+                Verb.GROW, Reason(Code.CONFLICT, f"bitmap already present on {device_of(name)}")
+            )
         args = grow_args(self._command)
         reply = self._send(Verb.GROW, args)
         device = device_of(args.array)
@@ -249,7 +251,7 @@ class Changer:
         here = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus).node
         if here not in started.running:
             device = device_of(started.name)
-            self._output.say(f"{device} does not run on this node, {here}, yet: see --why")
+            self._output.say(f"{device} is not running on this node ({here}) yet; see --why")
 
     def _started(self, array: str, reply: Reply) -> str:
         return f"{device_of(array)} started" if self._dry_run else started_text(array, reply)
@@ -257,12 +259,12 @@ class Changer:
     def _reload(self) -> None:
         reply = self._send(Verb.RELOAD, ReloadArgs(proposal()))
         rest = f"; {reply.text}" if reply.text and not self._dry_run else "."
-        self._done(Verb.RELOAD, reply._replace(text=""), f"configuration read again{rest}")
+        self._done(Verb.RELOAD, reply._replace(text=""), f"configuration reloaded{rest}")
 
     def _fence_ack(self, node: str) -> None:
         """The daemon says how far it can tell: one that is heard is not believed dead."""
         reply = self._send(Verb.FENCE_ACK, NodeArgs(proposal(), node))
-        text = f"what waits for {node} to be fenced goes on."
+        text = f"{node} is declared fenced."
         if reply.text and not self._dry_run:
             text = f"{reply.text}."
         self._done(Verb.FENCE_ACK, reply, text, node=node)
@@ -288,7 +290,7 @@ class Changer:
         self._change(Verb.RELEASE, args, text, array=array)
 
     def _forget(self, array: str) -> None:
-        text = f"{device_of(array)} is no array of the cluster any more."
+        text = f"{device_of(array)} was removed from the cluster."
         self._change(Verb.FORGET, StopArgs(proposal(), array), text, array=array)
 
     def _erase(self, step: Step) -> None:
@@ -402,7 +404,7 @@ class Changer:
         if wanted is not None:
             name = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus).name
             if name != wanted:
-                raise values.UsageError(f"this node is of cluster {name}, not of {wanted}", 1)
+                raise values.UsageError(f"this node belongs to cluster {name}, not {wanted}", 1)
 
     def _check_level(self) -> None:
         if wanted := self._command.given.get("level"):

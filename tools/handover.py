@@ -83,13 +83,13 @@ def real_mdadm() -> tuple[str, dict[str, str]]:
     """The program and its environment."""
     program = os.environ.get(MDADM_ENV) or "mdadm"
     if os.environ.get(_HANDED_ENV):
-        raise UsageError(f"{program} leads back to mdcadm: {MDADM_ENV} names the real one", 1)
+        raise UsageError(f"{program} leads back to mdcadm; set {MDADM_ENV} to the real mdadm", 1)
     return program, {**os.environ, _HANDED_ENV: "1"}
 
 
 def _cannot_run(program: str, error: OSError) -> UsageError:
     return UsageError(
-        f"this is no matter of the cluster, and {program} cannot be run: {error.strerror}", 1
+        f"this command is for mdadm, but {program} cannot be run: {error.strerror}", 1
     )
 
 
@@ -150,7 +150,8 @@ def _hosts_array(command: Command, arrays: tuple[str, ...], devices: tuple[str, 
         return False
     if rest := [array for array in arrays if array not in theirs]:
         raise UsageError(
-            f"{theirs[0]} is this host's own, {rest[0]} is the cluster's: give two commands"
+            f"{theirs[0]} is local to this host and {rest[0]} belongs to the cluster; use "
+            "separate commands"
         )
     if command.mode is not Mode.MONITOR:
         members = [path for array in theirs for path in _members(found[array])]
@@ -252,7 +253,7 @@ def _refuse_taken(word: str) -> None:
     clear is none: an open(2) of its path has made it.)"""
     kernel = _runs_here(word)
     if kernel and _attribute(kernel, "array_state") != "clear":
-        raise UsageError(f"{word} is in use: it is this host's own array {kernel}", REFUSED_EXIT)
+        raise UsageError(f"{word} is in use by the local array {kernel}", REFUSED_EXIT)
 
 
 def _is_clusters(kernel: str) -> bool:
@@ -338,8 +339,8 @@ def _among(word: str, known: frozenset[str] | None) -> bool:
         return False
     if os.path.basename(word) == _runs_here(word):
         raise UsageError(
-            f"{word} is this host's own array, and the cluster has an array {name}: call that"
-            f" /dev/md/{name}, or use mdadm",
+            f"{word} is a local array, and the cluster also has an array {name}; use "
+            f"/dev/md/{name} for the cluster array, or mdadm for the local one",
             REFUSED_EXIT,
         )
     return True
@@ -352,7 +353,9 @@ def _paths(command: Command) -> tuple[str, ...]:
 def _refuse_members(paths: Iterable[str]) -> None:
     for path in paths:
         if why := could_be_ours(path):
-            raise UsageError(f"{why}: nothing that writes is handed over to mdadm", REFUSED_EXIT)
+            raise UsageError(
+                f"{why}; refusing to pass a command that writes to mdadm", REFUSED_EXIT
+            )
 
 
 def could_be_ours(path: str) -> str:
@@ -363,11 +366,11 @@ def could_be_ours(path: str) -> str:
         return ""
     seen = look(path, probe=False)
     if seen.problem:
-        return f"{seen.problem}; it may be the cluster's"
+        return f"{seen.problem}; it may belong to the cluster"
     if seen.superblock is not None and seen.superblock.guarded:
         return f"{path} is a member of array {seen.superblock.set_name} of a cluster"
     if seen.superblock is None and seen.header is not None:
-        return f"{path} has a cluster's area"
+        return f"{path} has mdcluster metadata"
     if seen.nonce is not None:
-        return f"{path} has been marked for a cluster"
+        return f"{path} has been claimed by a cluster"
     return ""

@@ -56,7 +56,7 @@ def text(history: History) -> str:
     if history.dropped:
         lines.append(f"({history.dropped} older entries are no longer kept)")
     lines += _lines(history.entries)
-    return "".join(f"{line}\n" for line in lines) or "nothing is known to have happened\n"
+    return "".join(f"{line}\n" for line in lines) or "no events recorded\n"
 
 
 def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
@@ -70,7 +70,7 @@ def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
 def words(event: str, array: str, node: str, text: str, by: str) -> str:
     """``changed data: ... (asked by root@a)``: what happened, for people."""
     about = ", ".join(filter(None, (array, node)))
-    asked = f" (asked by {by})" if by else ""
+    asked = f" (requested by {by})" if by else ""
     return f"{event}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
 
 

@@ -43,7 +43,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         output.error(f"cannot print: {error.strerror}")
         return EXIT_FAILED
     except KeyboardInterrupt:
-        output.error("interrupted; what the daemon was asked for may still be done")
+        output.error("interrupted; the daemon may still complete the request")
         return EXIT_INTERRUPTED
     return code
 
@@ -121,7 +121,7 @@ def _answer(plea: Plea) -> str:
         return usage.version_text()
     if plea.what == "help-config":
         return usage.CONFIG_TEXT
-    return usage.help_text(plea.mode if plea.what == "help" else None)
+    return usage.help_text(plea.mode) if plea.what == "help" else usage.options_text()
 
 
 if __name__ == "__main__":

@@ -14,20 +14,20 @@ from mdcluster.tools.cli.options import Mode, Option, Standing
 from mdcluster.tools.cli.table import GROUPS, OPTIONS
 
 _HEAD: Final = """\
-# The options of mdadm, and what mdcadm makes of them
+# mdadm options in mdcadm
 
 Made from `tools/cli/table.py` by `make generated`; do not edit. All long options of mdadm 4.0 to
-4.6, with their letters and the modes that they are valid in. This is about arrays of the cluster;
-commands on an array or a device that is not the cluster's are handed over to the real mdadm,
+4.6, with their letters and the modes that they are valid in. The table applies to cluster arrays;
+commands on other arrays and devices are passed to the real mdadm
 unchanged (see [CONTROL.md](CONTROL.md)).
 
-| standing | meaning |
+| support | meaning |
 |---|---|
 | same | as in mdadm |
 | cluster-wide | acts or reports for all nodes; otherwise as in mdadm, except as noted |
 | differs | works, with the difference noted |
 | ignored | accepted, and has no effect |
-| refused | the cluster cannot honour it; the reason is what mdcadm answers |
+| refused | not supported for cluster arrays; mdcadm prints the reason |
 
 mdadm silently drops an action that no device follows (`--detail x --stop`) and one of two options
 that contradict each other. mdcadm refuses these, unless the dropped action only reports or waits.
@@ -68,7 +68,7 @@ def mdadm_table() -> str:
         theirs = [option for option in group if option.standing is not Standing.OWN]
         if theirs:
             parts.append(
-                f"\n## {title}\n\n| option | modes | standing | what, why |\n|---|---|---|---|\n"
+                f"\n## {title}\n\n| option | modes | support | description |\n|---|---|---|---|\n"
             )
             parts += [_row(option) for option in theirs]
     parts.append(_OWN_HEAD)
@@ -199,16 +199,16 @@ def _bare(text: str) -> str:
 # --- mdcadm(8) -------------------------------------------------------------------------------
 
 EXAMPLES: Final = (
-    ("Make a mirror, and wait for its first resync",
+    ("Create a mirror and wait for its initial resync",
      "mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc",
      "mdcadm --wait /dev/md/data"),
-    ("Replace a disk that fails",
+    ("Replace a failing disk",
      "mdcadm /dev/md/data --fail /dev/sdb --remove /dev/sdb --add /dev/sdd"),
-    ("Replace one that still works, without a time of less redundancy",
+    ("Replace a working disk without losing redundancy",
      "mdcadm /dev/md/data --add /dev/sdd --replace /dev/sdb --with /dev/sdd"),
     ("Start all arrays, stop all arrays", "mdcadm --assemble --scan", "mdcadm --stop --scan"),
-    ("See how the cluster is, and what it waits for", "mdcadm --cluster", "mdcadm --why"),
-    ("For programs",
+    ("Show the cluster's status and anything that is blocked", "mdcadm --cluster", "mdcadm --why"),
+    ("In scripts",
      "mdcadm --detail --json /dev/md/data", "mdcadm --detail --test /dev/md/data"),
 )  # fmt: skip
 """Each with its commands; tests parse them."""
@@ -229,10 +229,10 @@ def _man_page() -> str:
         ".SH DESCRIPTION\n"
         "mdcadm is mdadm for arrays on disks that several hosts share: the same grammar, messages\n"
         "and exit codes, carried out by the local\n.BR mdclusterd (8)\n"
-        "and true on every node when it returns.\n"
-        "Commands on arrays or devices that are not the cluster's are handed over to\n"
+        "and effective on every node when it returns.\n"
+        "Commands on other arrays and devices are passed to\n"
         ".BR mdadm (8)\nunchanged.\n"
-        ".PP\nAn array is /dev/md/NAME on every node; one called by a number from 0 to 511 is\n"
+        ".PP\nAn array is /dev/md/NAME on every node; one named by a number from 0 to 511 is\n"
         "/dev/md0 as well, unless the host has an array of its own there.\n",
         ".SH OPTIONS\n",
     ]
@@ -244,16 +244,20 @@ def _man_page() -> str:
         *_items(
             (
                 ("0", "done"),
-                ("1", "it failed or was refused; with \\-\\-wait: there was nothing to wait for"),
+                (
+                    "1",
+                    "the command failed or was refused; with \\-\\-wait: there was nothing to "
+                    "wait for",
+                ),
                 (
                     "2",
-                    "it was not understood; with \\-\\-wait: the array could not be looked at",
+                    "usage error; with \\-\\-wait: the array could not be queried",
                 ),
                 (
                     "\\-\\-detail \\-\\-test",
                     "0 all members in sync, 1 degraded, 2 not usable, 4 error",
                 ),
-                ("130", "interrupted; what the daemon was asked for may still be done"),
+                ("130", "interrupted; the daemon may still complete the request"),
             )
         ),
         ".SH ENVIRONMENT\n",
@@ -263,8 +267,8 @@ def _man_page() -> str:
                     "MDCLUSTER_SOCKET",
                     "control socket of the daemon; /run/mdcluster/control.sock if unset",
                 ),
-                ("MDCADM_MDADM", "the program that is handed over to; mdadm if unset"),
-                ("NO_COLOR", "no colours"),
+                ("MDCADM_MDADM", "program that handles commands on local arrays; mdadm if unset"),
+                ("NO_COLOR", "disable colours"),
             )
         ),
         ".SH EXAMPLES\n",
@@ -282,7 +286,7 @@ def _man_option(option: Option) -> str:
     names += _roff(f"={option.value}" if option.value else "")
     text = option.text[0].upper() + option.text[1:] + "."
     if option.standing is Standing.REFUSED:
-        text += f" Refused for arrays of the cluster: {option.why}."
+        text += f" Not supported for cluster arrays: {option.why}."
     elif option.why:
         text += f" {option.why[0].upper()}{option.why[1:]}."
     for why in dict.fromkeys(option.refused.values()):

@@ -7,6 +7,7 @@ from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.shape import build
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.output import Output, device_of
 
@@ -61,7 +62,7 @@ def _known_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
     names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
     for name in given:
         if name not in names:
-            raise RefusedError(Verb.WHY, f"no array {name} in this cluster")
+            raise RefusedError(Verb.WHY, Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
     return frozenset(names[name] for name in given)
 
 
@@ -157,7 +158,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
     names = [step.device for step in command.steps if step.device] or [a.name for a in arrays]
     for name in names:
         if name not in known:
-            output.error(f"no array {name} in this cluster")
+            output.error(Reason(Code.NOT_FOUND, f"no array {name} in this cluster"))
     if command.has("json"):
         output.print_json({"results": [{"array": n, "clean": True} for n in names if n in known]})
     return 0 if known.issuperset(names) else WAIT_ERROR

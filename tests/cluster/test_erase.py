@@ -106,6 +106,6 @@ def test_an_array_whose_disks_are_gone_gives_its_name_back(
         assert said(node, "--forget", "r") == (
             0,
             "",
-            "mdcadm: /dev/md/r is no array of the cluster any more.\n",
+            "mdcadm: /dev/md/r was removed from the cluster.\n",
         )
         assert said(node, *create)[0] == 0

@@ -57,7 +57,7 @@ def _check_refused(command: Command) -> None:
     for name in (mode, *actions, *command.given):
         why = OPTIONS[name].refusal(mode) if name in OPTIONS else ""
         if why:
-            raise UsageError(f"--{name} is refused for arrays of the cluster: {why}", REFUSED_EXIT)
+            raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
 
 
 def _check_formats(command: Command) -> None:
@@ -229,15 +229,17 @@ def _check_manage(command: Command) -> None:
         if step.device in words and step.device not in KEYWORDS.get(step.action, ()):
             fit = " or ".join(f"--{a}" for a, known in KEYWORDS.items() if step.device in known)
             raise UsageError(
-                f"'{step.device}' only meaningful with {fit}, not --{step.action}; "
-                f"a file of that name is ./{step.device}"
+                f"'{step.device}' only meaningful with {fit}, not --{step.action}; for a file of "
+                f"that name use ./{step.device}"
             )
     olds = [step.action for step in command.steps]
     for count, action in enumerate(olds):
         before = olds[:count]
         if action == "with" and before.count("with") >= before.count("replace"):
             device = command.steps[count].device
-            raise UsageError(f"--with {device}: not a list of spares for the devices of --replace")
+            raise UsageError(
+                f"--with {device}: give at most one spare device for each device of --replace"
+            )
     for action in MEMBER_ACTIONS:
         _no_doubles([step.device for step in command.steps if step.action == action])
 
@@ -246,7 +248,7 @@ def _check_grow(command: Command) -> None:
     """Source: mdadm Grow.c (Grow_reshape)."""
     given = command.given
     if "level" in given and not {"size", "raid-devices", "bitmap"} & set(given):
-        raise UsageError("an array keeps its level: its data would have to be moved", REFUSED_EXIT)
+        raise UsageError("changing the level would require moving data", REFUSED_EXIT)
     if "bitmap" in given:
         _check_grow_bitmap(command)
         return
@@ -282,8 +284,8 @@ def _check_grow_bitmap(command: Command) -> None:
         )
     if values.bitmap(command.given["bitmap"]) == "none":
         raise UsageError(
-            "--bitmap=none is refused for arrays of the cluster: after a node's death only its "
-            "bitmap says what it may have been writing",
+            "--bitmap=none is not supported for cluster arrays: the resync after a node failure "
+            "needs that node's bitmap",
             REFUSED_EXIT,
         )
 
@@ -307,9 +309,9 @@ def _check_monitor(command: Command) -> None:
         values.count(given["delay"], "seconds", 1, digits_max=6)
     for name in ("mail", "program"):
         if not given.get(name, "x").strip() or not given.get(name, "x").isprintable():
-            raise UsageError(f"--{name} needs a value that can be printed")
+            raise UsageError(f"--{name} needs a printable value")
     command.steps = tuple(Step("array", values.array_name(step.device)) for step in command.steps)
-    if "increment" in given and values.count(given["increment"], "percents", 1) > 99:
+    if "increment" in given and values.count(given["increment"], "percent for --increment", 1) > 99:
         raise UsageError("please specify positive integer between 1 and 99 as rebuild increments.")
 
 

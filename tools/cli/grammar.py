@@ -71,7 +71,9 @@ def parse(words: Sequence[str]) -> Command | Plea:
 def read(words: Sequence[str]) -> Command | Plea:
     """As :func:`parse`, but only the grammar: what is asked for may be refused or incomplete."""
     if len(words) > WORDS_MAX:
-        raise UsageError(f"{len(words)} words on the command line, at most {WORDS_MAX} are taken")
+        raise UsageError(
+            f"{len(words)} arguments on the command line, at most {WORDS_MAX} are allowed"
+        )
     parser = _Parser(list(words))
     parser.run()
     for what in (*_PLEAS, "version"):
@@ -119,7 +121,7 @@ class _Parser:
     def _short(self, word: str) -> None:
         """A word of glued letters; the first that takes a value takes the rest."""
         if word[1:] in OPTIONS or word[1:] in SYNONYMS:
-            raise UsageError(f"{word} is not a word of letters; did you mean -{word}?")
+            raise UsageError(f"{word} is not a group of short options; did you mean -{word}?")
         for at, letter in enumerate(word[1:], start=1):
             shown = f"-{letter}"
             option = by_letter(letter, self.mode)
@@ -182,13 +184,15 @@ class _Parser:
         if self.unused == "query" or {self.unused, option.name} <= _HARMLESS:
             before = self.unused = ""
         if self.unused and self.unused != option.name and option.kind is Kind.ACTION:
-            raise UsageError(f"--{option.name} cannot be given with --{before}: no device between")
+            raise UsageError(
+                f"--{option.name} cannot be given with --{before} without a device in between"
+            )
         exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, "examine", "adopt")
         if before and before != option.name and (before in exclusive or option.name in exclusive):
             raise UsageError(f"--{option.name} cannot be given with --{before}")
         if option.kind is Kind.NODE:
             if before:
-                raise UsageError(f"--{option.name} names one node, and is given twice")
+                raise UsageError(f"--{option.name} takes one node, but is given twice")
             self.steps.append(Step(option.name, value))
         elif option.value:
             self._remember(option, value)
@@ -208,7 +212,7 @@ class _Parser:
 
     def _device(self, word: str) -> None:
         if not word or "\0" in word:
-            raise UsageError("an empty word is no device name")
+            raise UsageError("a device name cannot be empty")
         if self.mode is None and self.steps:
             raise UsageError(
                 f"An option must be given to set the mode before a second device ({word}) is listed"
@@ -220,7 +224,7 @@ class _Parser:
         if self.action in (*LONE_ACTIONS, *NODE_ACTIONS):
             raise UsageError(f"--{self.action} takes no device, but {word} is given")
         if self.mode is Mode.MISC and not self.action:
-            raise UsageError(f"No action given for {word} in --misc mode, as --detail {word}")
+            raise UsageError(f"No action given for {word} in --misc mode; try --detail {word}")
         is_array = self.mode is not Mode.MISC and not self.steps
         self.steps.append(Step("member" if is_array else self.action or "member", word))
         if not is_array:
@@ -237,7 +241,7 @@ class _Parser:
         if self.mode is None and self.steps:  # a device alone, as in mdadm
             self.mode, self.steps = Mode.MISC, [Step("query", self.steps[0].device)]
         if self.mode is None:
-            raise UsageError("nothing to do: mdcadm --help tells what there is")
+            raise UsageError("nothing to do; see mdcadm --help")
         if self.mode is Mode.MISC and not self.steps and self.action:
             self.steps = [Step(self.action, "")]
         elif self.mode in (Mode.MANAGE, Mode.GROW, Mode.MISC):
@@ -250,7 +254,7 @@ class _Parser:
             command.array = self.steps[0].device
             command.steps = tuple(self.steps[1:])
         if self.mode is Mode.MISC and not self.action and not command.steps:
-            raise UsageError("no action given in --misc mode, as --detail")
+            raise UsageError("no action given in --misc mode, such as --detail")
         return command
 
 

@@ -5,36 +5,42 @@ from __future__ import annotations
 from typing import Final
 
 from mdcluster.tools.cli.options import Kind, Mode, Option
-from mdcluster.tools.cli.table import OPTIONS, by_letter
+from mdcluster.tools.cli.table import GROUPS, OPTIONS, by_letter
 from mdcluster.tools.output import NAME
 
-_HEAD: Final = """\
-mdcadm manages the arrays that the nodes of a cluster share, in mdadm's grammar.
-Usage: mdcadm --create /dev/md/NAME options... devices...
-       mdcadm --assemble /dev/md/NAME [devices...]
-       mdcadm /dev/md/NAME --fail|--remove|--add|--re-add devices...
-       mdcadm /dev/md/NAME --replace devices... [--with devices...]
-       mdcadm --grow /dev/md/NAME --raid-devices=N [--add devices...] | --size=SIZE
-       mdcadm --detail|--stop|--wait|--action=WORD /dev/md/NAME...
-       mdcadm --adopt [--name=NAME] devices...
-       mdcadm --release /dev/md/NAME
-       mdcadm --examine devices...
-       mdcadm --cluster|--mdstat|--check-timing|--reload
-       mdcadm --why|--events [/dev/md/NAME...]
-       mdcadm --monitor [--scan] [--mail=ADDRESS] [--program=PROGRAM] [/dev/md/NAME...]
-       mdcadm --transfer|--fence-ack|--admit NODE
+_OVERVIEW: Final = """\
+mdcadm manages md arrays shared by a cluster, with mdadm's syntax.
+ARRAY is /dev/md/NAME. Changes take effect on every node.
 
-"""
-_EXAMPLE: Final = """
+Create, start and stop:
+  mdcadm --create ARRAY --level=1|10 --raid-devices=N DEVICE...
+  mdcadm --assemble|--stop ARRAY
+  mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
+                                data is corrupted if another host still writes
+  mdcadm --release ARRAY        convert it back
+Manage disks:
+  mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...
+  mdcadm --grow ARRAY --raid-devices=N|--size=SIZE
+  mdcadm --action=check|--pause|--resume|--wait ARRAY
+Show status:
+  mdcadm --detail ARRAY         an array; --mdstat for all of them
+  mdcadm --examine DEVICE       a member's superblock
+  mdcadm --cluster              nodes, quorum and the writer (elected leader)
+  mdcadm --why                  what is blocked, and how to unblock it
+  mdcadm --watch|--history|--events|--monitor
+Manage nodes:
+  mdcadm --reload               reload the configuration
+  mdcadm --transfer NODE        make NODE the writer
+  mdcadm --admit NODE           let a reinstalled node vote again
+  mdcadm --fence-ack NODE       declare NODE fenced; data may be corrupted
+                                if it can still write
+
+Add --dry-run to preview a change, or --json for scripts.
+Exit codes: 0 done, 1 failed, 2 usage error.
+More: mdcadm --create --help (or another mode), --help-options, mdcadm(8).
+
 Example:
   mdcadm --create /dev/md/data --level=1 --raid-devices=2 /dev/sdb /dev/sdc
-  mdcadm --wait /dev/md/data
-  mdcadm /dev/md/data --fail /dev/sdb --remove /dev/sdb --add /dev/sdd
-  mdcadm --detail --json /dev/md/data | jq '.arrays[0].sync'
-
-Sizes are in KiB, or end in K, M, G, T. The daemon is asked through /run/mdcluster/control.sock,
-or what MDCLUSTER_SOCKET or --socket says. Exit codes: 0 done, 1 failed, 2 not understood;
---detail --test: 0 fine, 1 degraded, 2 not usable, 4 error; --wait: 1 nothing to wait for.
 """
 _MODES: Final = {
     Mode.CREATE: (
@@ -92,8 +98,8 @@ _MODES: Final = {
 }
 """Usage and examples of each mode that takes more than its name."""
 _HANDED: Final = """\
-It is refused for arrays of the cluster: {why}.
-For others the command is handed over to mdadm as it is, see mdadm --{mode} --help.
+This is not supported for cluster arrays: {why}.
+For other arrays the command is passed to mdadm unchanged; see mdadm --{mode} --help.
 """
 CONFIG_TEXT: Final = """\
 --check-timing reads mdcluster.toml (mdcluster.toml(5)). Arrays and members need no configuration
@@ -103,9 +109,9 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 
 
 def help_text(mode: Mode | None) -> str:
-    """All options that the cluster can honour, or usage, options and examples of one mode."""
+    """The overview, or usage, options and examples of one mode."""
     if mode not in _MODES:
-        return _HEAD + "Options:\n" + _lines(None) + _EXAMPLE
+        return _OVERVIEW
     usage, example = _MODES[mode]
     option = OPTIONS[mode]
     text = f"Usage: mdcadm {usage}\n\n{option.text[0].upper()}{option.text[1:]}.\n"
@@ -116,7 +122,15 @@ def help_text(mode: Mode | None) -> str:
     return f"{text}\nExample:\n{example}"
 
 
-def _lines(mode: Mode | None) -> str:
+def options_text() -> str:
+    """Every option that works on cluster arrays, by topic."""
+    return "\n".join(
+        f"{title}:\n" + "".join(_line(option, None) for option in group if _honoured(option, None))
+        for title, group in GROUPS.items()
+    )
+
+
+def _lines(mode: Mode) -> str:
     return "".join(_line(option, mode) for option in OPTIONS.values() if _honoured(option, mode))
 
 

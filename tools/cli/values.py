@@ -55,7 +55,9 @@ def chunk_sectors(text: str) -> int:
     """A chunk size: 4 KiB or more, a power of two."""
     sectors = parse_size(text)
     if sectors is None or sectors < 8 or sectors & sectors - 1:
-        raise UsageError(f"invalid chunk/rounding value: {text}; expected a power of two, as 512K")
+        raise UsageError(
+            f"invalid chunk/rounding value: {text}; expected a power of two, such as 512K"
+        )
     return sectors
 
 
@@ -63,7 +65,7 @@ def bitmap_chunk_sectors(text: str) -> int:
     """What one bit stands for: a power of two, 4 KiB or more (mdadm Create.c)."""
     sectors = parse_size(text)
     if sectors is None or sectors < 8 or sectors & sectors - 1:
-        raise UsageError(f"invalid bitmap chunksize: {text}; expected a power of two, as 64M")
+        raise UsageError(f"invalid bitmap chunksize: {text}; expected a power of two, such as 64M")
     return sectors
 
 
@@ -94,7 +96,8 @@ def raid10_layout(text: str) -> int:
         raise UsageError(f"layout for raid10 must be 'nNN' where NN is a number, not {text}")
     if match[1] != "n":
         raise UsageError(
-            f"layout {text}: far and offset cannot be shared by nodes: use near, as n{match[2]}"
+            f"layout {text}: far and offset cannot be shared by nodes: use near, such as "
+            f"n{match[2]}"
         )
     return 0x100 + int(match[2])
 
@@ -128,7 +131,9 @@ def absolute(path: str) -> str:
     try:
         return os.path.join(os.path.realpath(folder), name)
     except OSError:
-        raise UsageError(f"{path}: the working directory is gone: give the whole path", 1) from None
+        raise UsageError(
+            f"{path}: the working directory no longer exists; give an absolute path", 1
+        ) from None
 
 
 def metadata(text: str) -> str:
@@ -144,7 +149,7 @@ def action(text: str) -> str:
     """``--action``: what people may have md do with the members as they are."""
     if text in _ACTIONS:
         return text
-    hint = "the writer does that by itself; " if text in _OTHER_ACTIONS else ""
+    hint = "the writer does that automatically; " if text in _OTHER_ACTIONS else ""
     raise UsageError(f"invalid action {text}: {hint}expected {', '.join(_ACTIONS)}")
 
 
@@ -188,17 +193,17 @@ def nodes(text: str) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", text) or int(text) < 2:
         raise UsageError(f"clustered array needs two nodes at least: {text}")
     if int(text) > NODES_MAX:
-        raise UsageError(f"{text} nodes: there is room for the bitmaps of {NODES_MAX}")
+        raise UsageError(f"{text} nodes: at most {NODES_MAX} are supported")
     return int(text)
 
 
 def data_offset(text: str) -> int:
     """Sectors; whole blocks of 4 KiB."""
     if text == "variable":
-        raise UsageError("data-offset variable: data begins at one offset on all members")
+        raise UsageError("data-offset variable is not supported: all members use the same offset")
     sectors = parse_size(text)
     if sectors is None or sectors % 8:
-        raise UsageError(f"invalid data-offset: {text}; expected a multiple of 4K, as 128M")
+        raise UsageError(f"invalid data-offset: {text}; expected a multiple of 4K, such as 128M")
     return sectors
 
 
@@ -234,7 +239,7 @@ def new_name(text: str) -> str:
         raise UsageError(f"name '{text}' is too long, {NAME_MAX} chars max.")
     if _NAME.fullmatch(text) is None:
         raise UsageError(
-            f"name '{text}' cannot name a device: letters, digits, '_', '.', '+' and '-' can, "
-            "which begin with a letter, a digit or '_'"
+            f"name '{text}' is not a valid device name: use letters, digits, '_', '.', '+' and "
+            "'-', and begin with a letter, a digit or '_'"
         )
     return text

@@ -43,7 +43,7 @@ def kinds_of(text: str) -> tuple[str, ...]:
     kinds = tuple(dict.fromkeys(filter(None, text.split(","))))
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
-        raise UsageError(f"no events are of kind {unknown[0]!r}; the kinds are: {', '.join(KINDS)}")
+        raise UsageError(f"unknown event kind {unknown[0]!r}; the kinds are: {', '.join(KINDS)}")
     return kinds
 
 

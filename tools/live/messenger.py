@@ -93,7 +93,7 @@ class Messenger:
                 start_new_session=True,
             )
         except subprocess.TimeoutExpired:
-            self._output.error(f"{words[0]} was ended: it took longer than {PROGRAM_MAX_S:g} s")
+            self._output.error(f"{words[0]} was killed: it took longer than {PROGRAM_MAX_S:g} s")
         except (OSError, ValueError) as error:  # ValueError: a null byte, from mdadm.conf
             why = error.strerror if isinstance(error, OSError) else error
             self._output.error(f"cannot run {words[0]}: {why}")

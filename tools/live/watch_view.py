@@ -183,7 +183,7 @@ def _sections(scene: Scene) -> Iterator[Section]:
         blocks = [list(_wait(wait)) for wait in lasting(status.waiting)]
         yield Section(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
     told = [[Text(f"  {event_text(line)}")] for line in scene.events]
-    yield Section(Text("Events, the latest first", "bold"), told, 1)
+    yield Section(Text("Events, newest first", "bold"), told, 1)
 
 
 def lasting(waiting: Sequence[Waiting]) -> list[Waiting]:

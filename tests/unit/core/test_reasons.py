@@ -2,6 +2,7 @@
 
 import copy
 import json
+from pathlib import Path
 
 import pytest
 
@@ -53,6 +54,11 @@ def test_a_reply_carries_its_code_whatever_the_text(code):
 def test_a_reason_can_be_sent_wherever_text_can():
     codec, reply = Codec(MESSAGES), PrepareReply(1, 1, Reason(Code.BUSY, "in use"), (), ())
     assert codec.decode(codec.encode(reply)) == reply
+
+
+def test_every_code_is_documented():
+    manual = (Path(__file__).parents[3] / "docs/CONTROL.md").read_text()
+    assert [code for code in Code if f"| `{code}` |" not in manual] == []
 
 
 def test_only_refusals_have_a_code():

@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -78,14 +79,17 @@ def test_kinds_and_arrays_are_chosen(daemon: FakeDaemon, path: Path) -> None:
 
 
 def test_a_restart_of_the_daemon_is_told_and_survived(path: Path) -> None:
+    begun_s = time.monotonic()
     with FakeDaemon(path, answers({})):
         reader = Reader(path)
         assert reader.line()["event"] == stream.BEGUN
     lost = reader.line()
     assert lost["event"] == stream.LOST and "closed the connection" in lost["why"]
+    time.sleep(0.2)
     with FakeDaemon(path, answers({})) as again:
         resumed = reader.line()
-        assert resumed["event"] == stream.RESUMED and resumed["gap_ms"] >= 0
+        assert resumed["event"] == stream.RESUMED
+        assert 200 <= resumed["gap_ms"] <= (time.monotonic() - begun_s) * 1000
         again.publish("node_up", node="c")
         assert reader.line()["node"] == "c"
     assert reader.line()["event"] == stream.LOST

@@ -250,12 +250,16 @@ FORBIDDEN = [
     ("-G", 2, "an md device must be given in this mode"),
     ("-G x", 1, "give --raid-devices or --size"),
     ("-G x -n3 -z max", 1, "cannot change component size at the same time as other changes"),
-    ("-G x -bnone", 1, "only its bitmap says what it may have been writing"),
+    ("-G x -bnone", 1, "needs that node's bitmap"),
     ("-G x -b /f", 2, "a file cannot be shared by nodes"),
     ("-G x -b internal -n3", 1, "--bitmap changes cannot be used with other geometry changes"),
     ("-G x -b internal -a y", 1, "--bitmap changes cannot be used with other geometry changes"),
-    ("-G x -b internal --bitmap-chunk=64M", 1, "bitmaps keep their shape"),
-    ("-G x -Z 1G", 1, "try a smaller array with --size"),
+    ("-G x -b internal --bitmap-chunk=64M", 1, "the bitmap chunk size cannot be changed"),
+    (
+        "-G x -Z 1G",
+        1,
+        "use --size instead: it does not erase the truncated data, and a larger --size",
+    ),
     ("-G x -n1", 2, "'1' is an unusual number of drives"),
     ("-G x -n0", 2, "invalid number of raid devices: 0"),
     ("-G x -n3 /dev/a", 2, "Must give -a/--add for devices to add: /dev/a"),
@@ -268,7 +272,7 @@ FORBIDDEN = [
     ("-G x -z99999999999999T", 2, "invalid size: 99999999999999T"),
     ("-G x -z1G -a y", 1, "--size takes no device, but y is given"),
     ("-G x --fail y", 2, "option --fail not valid in grow mode"),
-    ("-C x -l1 -n2 a b -W c", 1, "--write-mostly is refused"),
+    ("-C x -l1 -n2 a b -W c", 1, "--write-mostly is not supported"),
     ("--detail=x", 2, "--detail takes no value, but 'x' is given"),
     ("-C x --level", 2, "--level needs a value: --level LEVEL"),
     ("-C x -l", 2, "-l needs a value"),
@@ -303,7 +307,7 @@ FORBIDDEN = [
     ("-D x --export --json", 2, "--export and --json contradict each other"),
     ("-D /dev/sda1", 1, "/dev/sda1 does not appear to be an md device"),
     ("-D /dev/md/", 1, "does not appear to be an md device"),
-    ("-D ''", 2, "an empty word"),
+    ("-D ''", 2, "a device name cannot be empty"),
     ("-C x -n2 a b", 1, "a RAID level is needed to create an array."),
     ("-C x -l1 a b", 1, "no raid-devices specified."),
     ("-C x -l5 -n3 a b c", 2, "raid level 5 cannot be shared by nodes: use raid1 or raid10"),
@@ -336,16 +340,16 @@ FORBIDDEN = [
     ("-C x -l1 -n2 -e0.90 a b", 2, "metadata 0.90 cannot be shared by nodes: use 1.2"),
     ("-C x -l1 -n2 -e9 a b", 2, "unrecognised metadata identifier: 9"),
     ("-C x -l1 -n2 -u 123 a b", 2, "Bad uuid: 123"),
-    ("-C 'a b' -l1 -n2 a b", 2, "cannot name a device"),
+    ("-C 'a b' -l1 -n2 a b", 2, "is not a valid device name"),
     (f"-C {'x' * 33} -l1 -n2 a b", 2, "is too long, 32 chars max."),
     ("-C x -l1 -n2 a b --nodes=3", 1, "only compatible with --bitmap=clustered"),
     ("-C x -l1 -n2 a b -b clustered --nodes=1", 2, "needs two nodes at least"),
-    ("-C x -l1 -n2 a b -b clustered --nodes=33", 2, "for the bitmaps of 32"),
-    ("-C x -l1 -n2 a b --data-offset=variable", 2, "at one offset on all members"),
+    ("-C x -l1 -n2 a b -b clustered --nodes=33", 2, "at most 32"),
+    ("-C x -l1 -n2 a b --data-offset=variable", 2, "all members use the same offset"),
     ("-C x -l1 -n2 a b --data-offset=3", 2, "invalid data-offset: 3"),
     ("-C x -l1 -n2 a b -k ppl", 2, "cannot be shared by nodes: use bitmap"),
     ("-C x -l1 -n2 a b -k x", 2, "Invalid consistency policy: x"),
-    ("-C x -l1 -n2 a b -o", 1, "--readonly is refused"),
+    ("-C x -l1 -n2 a b -o", 1, "--readonly is not supported"),
     ("-A x --no-degraded", 1, "not meaningful without a --scan assembly"),
     ("-As --no-degraded -R", 2, "contradict each other"),
     ("-A", 2, "an md device must be given in this mode"),
@@ -355,11 +359,11 @@ FORBIDDEN = [
     (f"-As x -u {UUID}", 2, "takes no device name"),
     ("-D -! x", 2, "unknown option -!"),
     ("x --fail b --with a", 2, "--with must follow --replace"),
-    ("x --replace a --with b c", 2, "--with c: not a list of spares"),
+    ("x --replace a --with b c", 2, "--with c: give at most one spare device for each device of "),
     ("x --replace a --with missing", 2, "'missing' only meaningful with"),
     ("--with b", 2, "--with must follow --replace"),
     ("--action=scrub x", 2, "invalid action scrub: expected check, repair, idle"),
-    ("--action=resync x", 2, "the writer does that by itself"),
+    ("--action=resync x", 2, "the writer does that automatically"),
     ("--action=check", 2, "No devices given."),
     ("--action=check --scan", 2, "No devices given."),
     ("--release x --test", 2, "--test is only meaningful with --detail"),
@@ -410,7 +414,7 @@ def test_what_is_refused_is_refused_with_its_reason(line: str) -> None:
     with pytest.raises(UsageError) as caught:
         check(command)
     assert caught.value.exit_code in (1, 2)
-    assert " is refused for arrays of the cluster: " in str(caught.value)
+    assert " is not supported for cluster arrays: " in str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -419,7 +423,7 @@ def test_what_is_refused_is_refused_with_its_reason(line: str) -> None:
 )
 def test_actions_that_are_refused_say_why(action: str) -> None:
     value = "=1" if OPTIONS[action].needs_value else ""
-    with pytest.raises(UsageError, match=f"--{action} is refused for arrays of the cluster: "):
+    with pytest.raises(UsageError, match=f"--{action} is not supported for cluster arrays: "):
         parse(f"--{action}{value} x")
 
 

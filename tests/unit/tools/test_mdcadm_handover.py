@@ -110,11 +110,14 @@ KEPT = [
     ("-As", "No arrays found"),
     ("-A /dev/md6", "no array"),
     ("-A /dev/md9 @/member", "no array"),
-    ("-G /dev/md/data -l5", "an array keeps its level"),
-    ("--build /dev/md9 -l1 -n1 -f @/member", "nothing that writes is handed over to mdadm"),
-    ("/dev/md127 --add @/member", "nothing that writes is handed over to mdadm"),
-    ("-S /dev/md8", "nothing that writes is handed over to mdadm"),
-    ("-F -1 /dev/md127 data", "/dev/md127 is this host's own, data is the cluster's"),
+    ("-G /dev/md/data -l5", "changing the level"),
+    ("--build /dev/md9 -l1 -n1 -f @/member", "; refusing to pass a command that writes to mdadm"),
+    ("/dev/md127 --add @/member", "; refusing to pass a command that writes to mdadm"),
+    ("-S /dev/md8", "; refusing to pass a command that writes to mdadm"),
+    (
+        "-F -1 /dev/md127 data",
+        "/dev/md127 is local to this host and data belongs to the cluster; use separate",
+    ),
     ("--zero-superblock @/member", "Couldn't open"),
     ("-I @/member", "the daemon finds the members of its arrays by itself"),
     ("-If sdq", "the daemon finds the members of its arrays by itself"),
@@ -178,7 +181,10 @@ def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: Host)
         assert host.run("-S /dev/md/127") == (1, "mdcadm: there is no array\n", None)
         for line in ("-S /dev/md127", "/dev/md127 --fail x", "-A /dev/md127"):
             code, err, words = host.run(line)
-            assert (code, words) == (1, None) and "call that /dev/md/127, or use mdadm" in err
+            assert (code, words) == (
+                1,
+                None,
+            ) and "; use /dev/md/127 for the cluster array, or mdadm for the local one" in err
 
 
 def test_no_array_is_made_where_the_host_has_its_own(host: Host) -> None:
@@ -186,7 +192,7 @@ def test_no_array_is_made_where_the_host_has_its_own(host: Host) -> None:
     with FakeDaemon(host.socket, answers(NONE)) as daemon:
         for name in ("/dev/md8", "/dev/md/own"):
             code, err, words = host.run(f"-C {name} -l1 -n1 -f @/plain")
-            assert (code, words) == (1, None) and f"{name} is in use: it is this host's own" in err
+            assert (code, words) == (1, None) and f"{name} is in use by the local" in err
         assert not daemon.requests
         (host.root / "sys/block/md8/md/array_state").write_text("clear\n")
         assert "no array" in host.run("-C /dev/md8 -l1 -n1 -f @/plain")[1]
@@ -242,4 +248,4 @@ array UUID=2 metadata=1.2
 
 def test_a_device_that_is_not_there_is_nobodys() -> None:
     assert handover.could_be_ours("/none") == ""
-    assert "it may be the cluster's" in handover.could_be_ours("/dev/null")
+    assert "it may belong to the cluster" in handover.could_be_ours("/dev/null")

@@ -28,7 +28,7 @@ ENTRIES = (
 TEXT = """\
 (4 older entries are no longer kept)
 2026-01-31 12:00:00 a term 3 writer_changed b
-2026-01-31 12:00:00 a term 3 changed data: /dev/sda: in sync -> faulty (asked by root@a)
+2026-01-31 12:00:00 a term 3 changed data: /dev/sda: in sync -> faulty (requested by root@a)
 ? a term 3 member_failed x\\x1b[2J: why=no; way
 """
 PAGE = 2
@@ -76,7 +76,7 @@ def test_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "control.sock"
     with FakeDaemon(path, answers({"history": HistoryData((), 0, 0)})):
         assert mdcadm.main(["--history", f"--socket={path}"]) == 0
-    assert capsys.readouterr().out == "nothing is known to have happened\n"
+    assert capsys.readouterr().out == "no events recorded\n"
 
 
 def test_a_daemon_that_tells_the_same_page_for_ever_ends_it(

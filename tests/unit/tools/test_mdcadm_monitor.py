@@ -114,7 +114,7 @@ def test_a_program_that_is_not_there_or_hangs(
     monkeypatch.setattr(messenger, "PROGRAM_MAX_S", 0.1)
     slow = script(tmp_path / "slow", "exec sleep 60")
     assert call(path, "-F", "-1", "data", "-p", str(slow)) == 0
-    assert "was ended: it took longer than" in capsys.readouterr().err
+    assert "was killed: it took longer than" in capsys.readouterr().err
 
 
 def test_refusals(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -128,7 +128,7 @@ def test_refusals(path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     ):
         config = [] if "--config" in line else ["--config=none"]
         assert mdcadm.main([*line.split(), *config, f"--socket={path}"]) == code, line
-        assert text in capsys.readouterr().err or "-r" in line
+        assert text in capsys.readouterr().err, line
 
 
 def test_it_goes_on_in_the_background_until_it_is_ended(daemon: FakeDaemon, path: Path) -> None:

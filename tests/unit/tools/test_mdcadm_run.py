@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.checks import check
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.cli.options import Mode
+from mdcluster.tools.cli.table import OPTIONS
 from mdcluster.tools.output import Output
 from tests.unit.control.fake import FakeDaemon, answers
 from tests.unit.control.samples import ARRAYS, DETAIL, MDSTAT, STATUS, SYNC
@@ -190,12 +192,17 @@ def test_usage_errors_exit_2(run: Run) -> None:
             "",
             OLD_STARTED,
         ),
-        ("-A old --home-cluster=red", 1, "", "mdcadm: this node is of cluster blue, not of red\n"),
+        (
+            "-A old --home-cluster=red",
+            1,
+            "",
+            "mdcadm: this node belongs to cluster blue, not red\n",
+        ),
         ("--action=repair data", 0, "", "mdcadm: repair of /dev/md/data\n"),
         ("--transfer b", 0, "", "mdcadm: b is the writer now.\n"),
-        ("--fence-ack b", 0, "", "mdcadm: what waits for b to be fenced goes on.\n"),
+        ("--fence-ack b", 0, "", "mdcadm: b is declared fenced.\n"),
         ("--admit b", 0, "", "mdcadm: b is admitted.\n"),
-        ("--reload", 0, "", "mdcadm: configuration read again.\n"),
+        ("--reload", 0, "", "mdcadm: configuration reloaded.\n"),
         (
             "data",
             0,
@@ -255,8 +262,8 @@ def test_assemble_tells_that_the_array_runs_elsewhere_only(run: Run, path: Path)
         assert run("-A old") == (
             0,
             "",
-            "mdcadm: /dev/md/old has been started with 2 drives.\n"
-            "mdcadm: /dev/md/old does not run on this node, a, yet: see --why\n",
+            "mdcadm: /dev/md/old has been started with 2 drives.\nmdcadm: /dev/md/old is not "
+            "running on this node (a) yet; see --why\n",
         )
 
 
@@ -536,7 +543,9 @@ def test_help_and_version(run: Run) -> None:
     assert (code, err) == (0, "")
     assert "Example:\n  mdcadm --create /dev/md/data" in out
     for option in ("--fence-ack=NODE", "-n  : number of active devices"):
-        assert option in out
+        assert option in run("--help-options")[1]
+    assert len(out.splitlines()) <= 40 and max(map(len, out.splitlines())) < 80
+    assert set(re.findall(r"--([a-z-]+)", out)) <= set(OPTIONS)
     assert "--fail" not in run("-C -h")[1].partition("Options of create")[2].partition("Example")[0]
     assert run("--version")[1].startswith("mdcadm - v")
 
@@ -557,7 +566,7 @@ def test_help_of_a_mode_has_its_options_alone_and_examples_that_are_understood(
         if mode not in (Mode.BUILD, Mode.INCREMENTAL):
             check(command)
         else:
-            assert "is refused for arrays of the cluster" in head
+            assert "is not supported for cluster arrays" in head
 
 
 def test_a_full_disk_is_one_line() -> None:

@@ -78,7 +78,7 @@ Arrays: 3
 Waiting: 1
   data: c has not applied the change
       for 1.0 s; by c; ends when it has applied it, or is fenced
-Events, the latest first
+Events, newest first
   22:13:05 b node_down c
   22:10:00 a writer_changed b: term=3"""
 
@@ -246,7 +246,7 @@ def test_it_begins_with_what_happened_before(path: Path) -> None:
     world.answers["history"] = HistoryData((entry,), 7, 7)
     with world.daemon(path) as daemon, Terminal(watching(path)) as terminal:
         screen = terminal.until(lambda text: "changed r" in text)
-        assert "  12:00:00 a changed r: paused: no (asked by x@a)" in screen
+        assert "  12:00:00 a changed r: paused: no (requested by x@a)" in screen
         asked = [one.args["after"] for one in daemon.requests if one.verb == "history"]
         assert asked[1:] == [0]
         terminal.press(b"q")
