@@ -138,6 +138,7 @@ WRITERS = {
     "mdcluster/runtime/store.py": "the journal in the state directory",
     "mdcluster/runtime/history.py": "what happened, in the state directory",
     "mdcluster/config/identity.py": "the node's UUID and lock in the state directory",
+    "mdcluster/fence/pr.py": "a SCSI disk's rescan attribute in sysfs",
     "mdcluster/fence/process.py": "the process lock",
     "mdcluster/fence/watchdog.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
