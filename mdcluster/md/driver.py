@@ -12,6 +12,7 @@ for arrays with externally managed metadata; the semantics are those of a stock 
   in the own slot, in whole chunks of the bitmap; one that was interrupted in the middle of a
   chunk begins with all of it again (drivers/md/md-bitmap.c, md_bitmap_end_sync). The position
   only says from where on the others hold their writes; see `next_dirty`;
+* without a bitmap, a RESYNC copies everything from its position on, and no bits can be set;
 * a RECOVER copies from the first member in sync to those that are not, and to no other; of new
   members it begins at its position, by the bitmap perhaps at 0; where no role is vacant what it
   has copied may be dirty no more;
@@ -76,6 +77,7 @@ class ArrayStatus:
     shown_sectors: int  # of which applications see this much
     shut: bool = False  # read-only for applications (`set_read_only`)
     device: str = ""  # the kernel's name of it, if it has one
+    bitmap: bool = True  # whether writes are recorded in this node's slot
     nbd_socket: str = ""  # where an embedded array is served
 
     @property
@@ -188,6 +190,15 @@ class MdDriver(Protocol):
         interrupted (its `limit_sync` raises). Off: writes are admitted as they would be without
         it; holds, failures and `activate` of meanwhile count. An array that is assembled in a
         state that is read-only begins so. The same again does nothing.
+        """
+
+    async def why_in_use(self, array: ArrayId) -> str:
+        """Why `stop` would be refused now, or ''. Changes nothing, and may overlook a user."""
+
+    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+        """Record writes in this slot from now on, or (-1) in none. Not while a sync is started.
+
+        Once a bitmap is added, every write is either complete on all members or has its bit.
         """
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:

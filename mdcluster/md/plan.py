@@ -98,7 +98,13 @@ class ReadOnly:
     on: bool
 
 
-Step = Start | Stop | Fail | Remove | Add | TakeIn | RaidDisks | Size | ReadOnly
+@dataclass(frozen=True, slots=True)
+class Bitmap:
+    array: ArrayId
+    slot_offset_sectors: int  # -1 removes it
+
+
+Step = Start | Stop | Fail | Remove | Add | TakeIn | RaidDisks | Size | ReadOnly | Bitmap
 
 
 def plan(
@@ -126,6 +132,9 @@ def plan(
         slot = -1 if spectator else slot_offset_sectors
         return (Start(state, tuple(found.items()), slot, spectator),)
     steps = _member_steps(status, state, paths, spectator)
+    if not spectator and status.bitmap != state.writes_bitmap:
+        # First, while no member recovers: the kernel has to be unfrozen for it.
+        steps = (Bitmap(state.uuid, slot_offset_sectors if state.writes_bitmap else -1), *steps)
     if spectator or status.shut == state.readonly:
         return steps
     shut = ReadOnly(state.uuid, state.readonly)
@@ -155,6 +164,7 @@ def expected_status(state: ArrayState, me: Life) -> ArrayStatus | None:
         size_sectors=state.used_sectors,
         shown_sectors=state.shown_sectors,
         shut=state.readonly,
+        bitmap=state.writes_bitmap,
     )
 
 
@@ -320,6 +330,8 @@ async def carry_out(
             await driver.set_raid_disks(step.array, step.raid_disks)
         elif isinstance(step, Size):
             await driver.set_size(step.array, step.size_sectors, step.shown_sectors)
+        elif isinstance(step, Bitmap):
+            await driver.set_bitmap(step.array, step.slot_offset_sectors)
         elif isinstance(step, ReadOnly):
             await driver.set_read_only(step.array, step.on)
         else:

@@ -104,6 +104,12 @@ def _array_differences(before: ArrayState | None, after: ArrayState, names: Name
     }
     for what, figure in figures.items():
         yield from _figure(what, figure, before, after)
+    if before is not None or not after.writes_bitmap:
+        yield from _figure("bitmap", lambda s: s.bitmap.value, before, after)
+    if before is not None and before.active and after.active:
+        for node, name in sorted(names.nodes.items()):
+            if before.is_started_on(node) != after.is_started_on(node):
+                yield f"{'started' if after.is_started_on(node) else 'stopped'} on {name}"
 
 
 def _equal_up_to(state: ArrayState) -> object:

@@ -279,7 +279,11 @@ class Executor:
 
     def _begin_prepare(self, effect: PrepareDevices) -> None:
         op, array = effect.op, effect.array
-        if not effect.stopping and not effect.readonly:
+        if effect.check_unused:
+            key = ("prepare", op)
+            if not self._queues.busy(key):  # the writer repeats its question while md waits
+                self._put_text(key, self._why_in_use, array, lambda why: Prepared(op, why, (), ()))
+        elif not effect.stopping and not effect.readonly:
             self._queues.put(array, partial(self._arrays.void_stops, array))
             self._put_event(
                 ("prepare", op),
@@ -306,6 +310,9 @@ class Executor:
             if why := await self._reserving.register(found, running=self._runs(array)):
                 return Prepared(effect.op, why, (), ())
         return Prepared(effect.op, proved.problem, proved.found, proved.missing)
+
+    async def _why_in_use(self, array: ArrayId) -> str:
+        return await self._driver.why_in_use(array) if self._runs(array) else ""
 
     async def _prepare_stop(self, effect: PrepareDevices) -> None:
         prepare = self._arrays.shut if effect.readonly else self._arrays.stop

@@ -36,14 +36,18 @@ class LocalArrays:
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
 
+    def wants(self, state: ArrayState) -> bool:
+        return bool(state.running) if self._spectator else self._me in state.running
+
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         """Once more, if need be: a plan carried out half goes on where it stopped."""
         here = state.uuid in self._driver.arrays()
-        wanted = bool(state.running) if self._spectator else self._me in state.running
+        wanted = self.wants(state)
         paths = await self._members.paths_of(state) if wanted else {}
         slot_sectors = -1
-        if wanted and not self._spectator and not here:
-            slot_sectors = await self._own_slot(state)
+        adds_bitmap = here and state.writes_bitmap and not self._driver.status(state.uuid).bitmap
+        if wanted and not self._spectator and (adds_bitmap or not here):
+            slot_sectors = await self._own_slot(state, stale=adds_bitmap)
         status = self._driver.status(state.uuid) if here else None
         steps = plan(
             status,
@@ -55,12 +59,12 @@ class LocalArrays:
         )
         await carry_out(self._driver, steps, before_run)
 
-    async def _own_slot(self, state: ArrayState) -> int:
+    async def _own_slot(self, state: ArrayState, *, stale: bool) -> int:
         """Where our bitmap slot lies; emptied before this life uses it for the first time."""
         slot = state.slot_of(self._me)
         if slot is None:
             raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
-        if (state.uuid, slot.index) not in self._used_slots:
+        if stale or (state.uuid, slot.index) not in self._used_slots:
             problem = await self._members.clear_own_slot(state, slot.index)
             if problem:
                 raise DriverError(f"array {state.name}: bitmap slot {slot.index}: {problem}")

@@ -25,6 +25,9 @@ class Applier(Protocol):
         before_run: called if it starts the array, before anybody can use it.
         """
 
+    def wants(self, state: ArrayState) -> bool:
+        """Whether this node runs the array in that state."""
+
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
         """Stop the array; True if every write was finished on every member.
 

@@ -124,7 +124,8 @@ class StandingArrays:
         assert isinstance(state, ArrayState)
         one = self._standing.setdefault(state.uuid, _Standing())
         one.note(state)
-        if state.running and any(_term_of(op) >= entry.stamp.term for op in one.stopped_by):
+        stopping = any(_term_of(op) >= entry.stamp.term for op in one.stopped_by)
+        if stopping and self._applier.wants(state):
             return  # it does not run: all there is to apply is what it will be when it does
         self._forget_stops(state.uuid)
         if state.readonly or not any(_term_of(op) >= entry.stamp.term for op in one.shut_by):

@@ -70,6 +70,7 @@ class EmbeddedArray:
         self.slot_offset_sectors = settings.slot_offset_sectors
         self._read_only = settings.read_only or settings.slot_offset_sectors < 0
         self.shut = state.readonly
+        self.has_bitmap = state.writes_bitmap
         self._retrying = 0
         self._turn = itertools.count()
         self.align_bytes = max([SECTOR_BYTES, *(member.io.align_bytes for member in self.members)])
@@ -162,7 +163,9 @@ class EmbeddedArray:
     # --- writing ---------------------------------------------------------------------------
 
     async def _write(self, ticket: Ticket, data: memoryview | bytes, fua: bool) -> None:
-        chunks = await self.bitmap.begin(ticket.lo_sectors, ticket.hi_sectors)
+        chunks = range(0)
+        if self.has_bitmap:
+            chunks = await self.bitmap.begin(ticket.lo_sectors, ticket.hi_sectors)
         everywhere = False
         try:
             buffer = aligned(data)
@@ -179,7 +182,8 @@ class EmbeddedArray:
             everywhere = not missed
             await self.writes.released(ticket)
         finally:
-            self.bitmap.end(chunks, everywhere=everywhere)
+            if chunks:
+                self.bitmap.end(chunks, everywhere=everywhere)
 
     async def _write_piece(self, piece: Piece, data: memoryview, fua: bool) -> bool:
         """False if a role has missed it; OSError if no good member has it, or one that lacks it
@@ -381,6 +385,21 @@ class EmbeddedArray:
             self.bitmap.need_all()
 
     # --- the bitmap slot --------------------------------------------------------------------
+
+    async def set_bitmap(self, slot_offset_sectors: int) -> None:
+        """Record writes in this slot, or (-1) in none."""
+        end = self.geometry.array_sectors
+        async with self.writes.locked(0, end):
+            if slot_offset_sectors >= 0:
+                self.slot_offset_sectors = slot_offset_sectors
+                try:
+                    await self._flush_members()
+                    await self.bitmap.rewrite()
+                    if not self.finished_everywhere:  # a member lacks writes that have no bits
+                        await self.bitmap.need(0, end)
+                except OSError as error:
+                    raise DriverError(f"array {self.name}: cannot add a bitmap: {error}") from error
+            self.has_bitmap = slot_offset_sectors >= 0
 
     async def _write_slot(self, offset_bytes: int, content: bytes) -> None:
         data = aligned(content)

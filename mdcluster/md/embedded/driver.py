@@ -125,7 +125,7 @@ class EmbeddedDriver:
                 if entry.device in paths:
                     members.append(await self._open(entry, paths[entry.device], read_only, members))
             array = self._array_of(state, members, slot_offset_sectors, read_only)
-            if slot_offset_sectors >= 0:
+            if slot_offset_sectors >= 0 and array.has_bitmap:
                 await array.load_bits()
         except (DriverError, GeometryError, OSError) as error:
             await _close(members)
@@ -195,6 +195,16 @@ class EmbeddedDriver:
         if on and running.sync is not None:
             await running.sync.stop()
             running.sync = None
+
+    async def why_in_use(self, array: ArrayId) -> str:
+        running = self._of(array)
+        if running.array.members.failure_pending:
+            await asyncio.sleep(DRAIN_S)  # a committed failure is unblocked within moments
+        try:
+            _refuse_in_use(running)
+        except ArrayBusyError as error:
+            return str(error)
+        return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """Stop serving, flush, clear the bits nobody needs, close the members."""
@@ -301,6 +311,10 @@ class EmbeddedDriver:
             self._refuse_in_sync(array, "its size")
         await self._of(array).array.set_size(size_sectors, shown_sectors)
 
+    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+        self._refuse_in_sync(array, "its bitmap")
+        await self._of(array).array.set_bitmap(slot_offset_sectors)
+
     def _refuse_in_sync(self, array: ArrayId, what: str) -> None:
         running = self._of(array)
         if running.sync is not None:
@@ -364,7 +378,7 @@ class EmbeddedDriver:
         if not 0 <= position_sectors <= target.geometry.size_sectors:
             raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
         below = target.geometry.array_range(position_sectors, target.geometry.size_sectors)[0]
-        if kind in BY_BITMAP and any(target.bitmap.needed(0, below)):
+        if kind in BY_BITMAP and target.has_bitmap and any(target.bitmap.needed(0, below)):
             raise DriverError(
                 f"array {target.name}: the bitmap has dirty chunks below position "
                 f"{position_sectors} of the {kind}"
@@ -415,6 +429,7 @@ class EmbeddedDriver:
             size_sectors=target.geometry.size_sectors,
             shown_sectors=target.shown_sectors,
             shut=target.shut,
+            bitmap=target.has_bitmap,
             nbd_socket=str(running.socket),
         )
 

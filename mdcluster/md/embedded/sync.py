@@ -76,7 +76,7 @@ class Sync:
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
             return bool(targets) and all(m.entry.by_bitmap for m in targets)
-        return self.kind in BY_BITMAP
+        return self.kind in BY_BITMAP and self._array.has_bitmap
 
     # --- one step -----------------------------------------------------------------------------
 

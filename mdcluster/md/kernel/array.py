@@ -31,7 +31,7 @@ from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.ioctl import MdDevice
 from mdcluster.md.kernel.members import KernelMembers
 from mdcluster.md.kernel.notes import Notes
-from mdcluster.md.kernel.state import FIRST_ASKS, Attached
+from mdcluster.md.kernel.state import FIRST_ASKS, SAMPLE_GAP_S, Attached, kernel_version
 from mdcluster.md.kernel.sysfs import ArrayDir, AttributeFault, MemberDir, write_attribute
 from mdcluster.md.raid import geometry_of
 
@@ -76,8 +76,10 @@ class KernelArray(KernelMembers):
             self._need_every_copy()
             roles = {m.entry.role for m in self.members.values() if m.good}
             self.was_degraded = len(roles) < self.state.raid_disks
-            if not self.read_only:
-                self._configure_bitmap(slot_offset_sectors)
+            if not self.read_only and self.state.writes_bitmap:
+                self._configure_bitmap(slot_offset_sectors, has_head=self._bitmap_due)
+                if not self._bitmap_due:
+                    self.dir.write("bitmap/location", f"+{slot_offset_sectors}")
             self.dir.write("resync_start", "none" if self._bitmap_due else 0)
         except DriverError:
             self._clear()
@@ -121,8 +123,9 @@ class KernelArray(KernelMembers):
     def _configure(self) -> None:
         state, put = self.state, self.dir.write
         put("metadata_version", f"external:{KIND}")
-        self._bitmap_due = not self.read_only and not (self.dir.path / "bitmap").is_dir()
-        if self._bitmap_due:  # else the bitmap could only stand where md 0.90 has it
+        wants_head = not self.read_only and not (self.dir.path / "bitmap").is_dir()
+        self._bitmap_due = wants_head and state.writes_bitmap
+        if wants_head:  # else the bitmap could only stand where md 0.90 has it
             with MdDevice(self.device_path) as array:
                 array.set_version(1, 2)
         put("raid_disks", state.raid_disks)  # from here on mdadm finds the name taken
@@ -132,19 +135,59 @@ class KernelArray(KernelMembers):
             put("chunk_size", state.chunk_sectors * 512)
         put("component_size", state.size_sectors // 2)
 
-    def _configure_bitmap(self, slot_offset_sectors: int) -> None:
-        self.slot = OwnSlot(self, slot_offset_sectors, has_head=self._bitmap_due)
+    def _configure_bitmap(self, slot_offset_sectors: int, *, has_head: bool) -> None:
+        """Everything but its location, which makes md use it."""
+        self.slot = OwnSlot(self, slot_offset_sectors, has_head=has_head)
         for member in self.members.values():
-            self.slot.lay_out(member.path)
-        if not self._bitmap_due:
+            if not member.failed:
+                self.slot.lay_out(member.path)
+        if not has_head:
             put = self.dir.write
             put("bitmap/metadata", "external")
             put("bitmap/chunksize", self.state.bitmap_chunk_sectors * 512)
             put("bitmap/time_base", AGE_S)
             put("bitmap/space", self.slot.size_sectors)  # or md may change the chunk when it grows
-            put("bitmap/location", f"+{slot_offset_sectors}")
         self.slot.load()
         self.note_members()
+
+    def set_bitmap(self, slot_offset_sectors: int) -> None:
+        """Add a bitmap to the running array, or (-1) remove it."""
+        if self.syncing:
+            raise DriverError(f"array {self.name}: cannot change its bitmap during a sync")
+        with self.whole_held():
+            # A raid1 counts a failed write as drained; that write would have no bit.
+            for gap_s in (0, SAMPLE_GAP_S):
+                time.sleep(gap_s)
+                self.until(lambda: self.thread_idle, "md did not finish its writes")
+                self._refuse_if_pending()
+            try:
+                if slot_offset_sectors < 0:
+                    self._move_bitmap("none")
+                else:
+                    self._configure_bitmap(
+                        slot_offset_sectors, has_head=kernel_version() >= (6, 18)
+                    )
+                    self._move_bitmap(f"+{slot_offset_sectors}")
+            finally:
+                if not self._has_bitmap():
+                    self.slot = None
+                self.note_members()
+
+    def _move_bitmap(self, location: str) -> None:
+        """md refuses that while frozen (md-bitmap.c, location_store); sync_max bars any copying."""
+        self.keep_spares()
+        with self.balanced():
+            self.retry(partial(self.dir.write, "sync_min", 0))
+            self.retry(partial(self.dir.write, "sync_max", 0))
+            try:
+                self.dir.write("sync_action", "idle")
+                self.retry(partial(self.dir.write, "bitmap/location", location))
+            finally:
+                self.freeze()
+
+    def _has_bitmap(self) -> bool:
+        exists = (self.dir.path / "bitmap/location").exists()
+        return exists and self.dir.read("bitmap/location") != "none"
 
     def _need_every_copy(self) -> None:
         good = {m.entry.role for m in self.members.values() if m.good}
@@ -348,7 +391,7 @@ class KernelArray(KernelMembers):
                 )
             number, device, path = notes.members[place.name]
             self.keep_member(self._known(device, path, number, place))
-        if not self.read_only:
+        if not self.read_only and (self.state.trusts_bitmap or self._has_bitmap()):
             raw = self.dir.read("bitmap/metadata") == "external"
             self.slot = OwnSlot(self, notes.slot_offset_sectors, has_head=not raw)
         self.was_degraded = True  # for all that is known

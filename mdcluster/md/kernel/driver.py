@@ -38,8 +38,9 @@ from mdcluster.md.driver import (
     Identity,
     SyncStep,
 )
-from mdcluster.md.kernel.array import KIND, PROBED_S, KernelArray
+from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
 from mdcluster.md.kernel.notes import read_notes
+from mdcluster.md.kernel.openers import find_opener
 from mdcluster.md.kernel.state import DEVICES_S, kernel_version
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
 from mdcluster.md.kernel.sysfs import SYS, ArrayDir, external_arrays
@@ -151,7 +152,8 @@ class KernelDriver:
                 self._strangers += (place,)
                 continue
             array = self._array(state, notes.read_only, place.name)
-            if not notes.read_only and not (place.path / "bitmap/metadata").exists():
+            needs_bitmap = state.trusts_bitmap and not notes.read_only
+            if needs_bitmap and not (place.path / "bitmap/metadata").exists():
                 # Since Linux 6.18: the daemon was killed while it started this one; nobody has
                 # written to it yet.
                 await self._run(array, array.stop)
@@ -235,6 +237,23 @@ class KernelDriver:
         if on and running.sync is not None:
             await self._run(target, running.sync.interrupt)
         await self._run(target, lambda: target.set_read_only(on, self._patience_s))
+
+    async def why_in_use(self, array: ArrayId) -> str:
+        """As patient as `stop` with a program that only probes the array."""
+        target = self._of(array).array
+        end_s = time.monotonic() + self._patience_s
+        key = f"openers of {target.dir.name}"
+        find = partial(find_opener, target.device_path, self._root)
+        while True:
+            opener = await self._workers.run(key, self._deadline_ms, find)
+            why = opener.text if opener else target.held_by_failure()
+            if not why or (opener and opener.lasting) or time.monotonic() >= end_s:
+                return why and f"array {target.name} is in use on this node ({why})"
+            await asyncio.sleep(PROBED_TRY_S)
+
+    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+        target = self._of(array).array
+        await self._run(target, lambda: target.set_bitmap(slot_offset_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """With force: users of a kernel's array cannot be cut off; their writes are held for good,
@@ -494,6 +513,7 @@ class KernelDriver:
             size_sectors=target.state.size_sectors,
             shown_sectors=target.shown_sectors,
             shut=target.shut,
+            bitmap=target.slot is not None,
             device=target.dir.name,
         )
 

@@ -76,7 +76,7 @@ class KernelSync:
         if self.kind is SyncKind.RECOVER:
             recovering = self._array.recovering
             return bool(recovering) and all(m.entry.by_bitmap for m in recovering)
-        return self.kind in _BY_BITMAP
+        return self.kind in _BY_BITMAP and self._array.slot is not None
 
     def start(self) -> None:
         """md's thread runs up to the position, and sleeps there."""
@@ -124,7 +124,7 @@ class KernelSync:
         put = self._array.dir.write
         at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
         if self.kind in _BY_BITMAP:
-            put("resync_start", 0)
+            put("resync_start", 0 if self.by_bitmap else at)  # without a bitmap md starts there
         else:
             self._array.balance()
         if self.kind in LOOKING:
@@ -202,16 +202,15 @@ class KernelSync:
 
     def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
         slot = self._array.slot
-        assert slot is not None
         if self._in_role() != self._here:
             raise DriverError(f"array {self._array.name}: a member came or went in the {self.kind}")
         extents = [(self._at_sectors, end_sectors)]
-        if self.by_bitmap:
+        if slot is not None and self.by_bitmap:
             extents = list(slot.needed_in(*extents[0]))
         copied, found = self._copy_held(extents)
         self._refuse_if_stopped()
         self._refuse_if_pending()
-        if self.kind is not SyncKind.CHECK:
+        if slot is not None and self.kind is not SyncKind.CHECK:
             slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found)

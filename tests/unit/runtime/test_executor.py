@@ -174,6 +174,9 @@ class FakeArrays:
     def __init__(self, driver: FakeDriver) -> None:
         self._driver = driver
 
+    def wants(self, state):
+        return bool(state.running)
+
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         await self._driver._call("apply")
         wanted = bool(state.running)

@@ -1,0 +1,39 @@
+"""Who has an md device open, found without disturbing it. Blocking.
+
+md reveals its open count only by stopping, so this looks at claims, loop devices and /proc.
+A device node under another name escapes it; the stop that follows is then refused by md itself.
+"""
+
+import errno
+import os
+from contextlib import suppress
+from glob import iglob
+from pathlib import Path
+from typing import NamedTuple
+
+
+class Opener(NamedTuple):
+    text: str
+    lasting: bool  # a process may be a probe of udev that ends in a moment
+
+
+def find_opener(device: str, sysfs: Path) -> Opener | None:
+    """A user of the device or of one of its partitions, other than this process."""
+    try:
+        os.close(os.open(device, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+    except OSError as error:
+        if error.errno == errno.EBUSY:
+            return Opener("mounted, or claimed by another device or program", lasting=True)
+    name = Path(device).name
+    partitions = (path.parent.name for path in sysfs.glob(f"block/{name}/*/partition"))
+    nodes = {device, *(str(Path(device).with_name(part)) for part in partitions)}
+    for backing in sysfs.glob("block/loop*/loop/backing_file"):
+        with suppress(OSError):
+            if os.fsdecode(backing.read_bytes()).strip() in nodes:
+                return Opener(f"it backs {backing.parts[-3]}", lasting=True)
+    for link in iglob("/proc/[0-9]*/fd/*"):
+        pid = int(link.split("/")[2])
+        with suppress(OSError):  # readlink, since stat would hang on a dead network mount
+            if pid != os.getpid() and os.readlink(link) in nodes:
+                return Opener(f"open by process {pid}", lasting=False)
+    return None

@@ -1,0 +1,94 @@
+"""The md port without a bitmap, for every driver; see port_suite.py."""
+
+import asyncio
+import os
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.core.model import BitmapMode, MemberState, SyncKind
+from mdcluster.md.driver import DriverError
+from tests.unit.md.port_suite import (
+    ARRAY,
+    BLOCK,
+    CHUNK_SECTORS,
+    SECTOR,
+    SIZE_SECTORS,
+    SLOT_SECTORS,
+    array,
+    device,
+    member,
+    out_of_use,
+)
+
+HALF = SIZE_SECTORS // 2
+LEVELS = pytest.mark.parametrize("level", [1, 10])
+
+
+def no_bitmap(level=1):
+    return replace(array(level), bitmap=BitmapMode.NONE)
+
+
+async def write_sets_bit(lab, chunk):
+    await lab.write(chunk * CHUNK_SECTORS * SECTOR, os.urandom(BLOCK))
+    return bool(lab.slot_of(device(0))[0] >> chunk & 1)
+
+
+class NoBitmapSuite:
+    @LEVELS
+    async def test_no_bitmap_resync_copies_exactly_its_windows(self, lab, level):
+        data, quarter = os.urandom(SIZE_SECTORS * SECTOR), HALF // 2
+        await lab.start(no_bitmap(level))
+        lab.put(device(0), 0, data)
+        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, quarter)
+        for lo, hi in ((quarter, HALF), (HALF, SIZE_SECTORS)):
+            step = await lab.driver.limit_sync(ARRAY, hi)
+            assert step.planned_sectors == step.copied_sectors == hi - lo
+            expected = bytes(quarter * SECTOR) + data[quarter * SECTOR : hi * SECTOR]
+            assert lab.data_of(device(1)) == expected.ljust(len(data), b"\0")
+        await lab.driver.stop_sync(ARRAY)
+        assert not any(lab.slot_of(device(0)))
+
+    @LEVELS
+    async def test_no_bitmap_recovery(self, lab, level):
+        data = os.urandom(SIZE_SECTORS * SECTOR)
+        await lab.start(no_bitmap(level))
+        await lab.write(0, data)
+        await out_of_use(lab, device(1))
+        await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(device(2)))
+        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.driver.limit_sync(ARRAY, HALF)
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        await lab.driver.take_in(ARRAY, [device(2)])
+        assert lab.data_of(device(2)) == data
+
+    @LEVELS
+    async def test_no_bitmap_and_back(self, lab, level):
+        await lab.start(no_bitmap(level))
+        lab.put(device(0), HALF, b"x" * BLOCK)
+        assert not await write_sets_bit(lab, 0)
+        for chunk, on in enumerate((True, False, True), 1):
+            await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0] if on else -1)
+            assert lab.driver.status(ARRAY).bitmap == on
+            assert await write_sets_bit(lab, chunk) == on
+        await lab.driver.start_sync(ARRAY, SyncKind.BITMAP, 0)
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        assert not any(lab.data_of(device(1))[HALF * SECTOR :]), "a clean chunk was copied"
+
+    async def test_no_bitmap_is_added_that_omits_a_failed_write(self, lab):
+        await lab.start(no_bitmap())
+        lab.break_writes(device(1))
+        write = asyncio.create_task(lab.write(0, os.urandom(BLOCK)))
+        await lab.failure_of(device(1))
+        try:
+            await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0])
+        except DriverError:
+            assert not lab.driver.status(ARRAY).bitmap
+        else:
+            assert lab.slot_of(device(0))[0] & 1
+        await out_of_use(lab, device(1))
+        await write
+        await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0])
+        assert await write_sets_bit(lab, 1)
