@@ -28,6 +28,7 @@ from mdcluster.core.model import (
     Stamp,
     SyncKind,
 )
+from mdcluster.core.quorum.records import Snapshot, WitnessRecord
 
 NEVER = -1
 ALWAYS = 1 << 62
@@ -52,6 +53,17 @@ class PersistPromise:
 class PersistEntry:
     entry: Entry
     projected: Stamp
+
+
+@dataclass(frozen=True, slots=True)
+class AccessWitness:
+    """Durably write this node's record and snapshot, if given; then read all records and, with
+    `fetch`, the snapshot of the highest term. Waits for no Persist. Ends in WitnessAccessed."""
+
+    witness: NodeId
+    record: WitnessRecord | None
+    snapshot: Snapshot | None
+    fetch: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -367,6 +379,7 @@ Effect = (
     Send
     | PersistPromise
     | PersistEntry
+    | AccessWitness
     | SetTimer
     | OpenGate
     | ShutGate

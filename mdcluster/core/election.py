@@ -433,7 +433,7 @@ class Election:
         bound = sum(voter.node is not None for voter in cluster.voters)
         for node, at_ms in sorted(self._acked_ms.items(), key=lambda item: -item[1]):
             nodes.add(node)
-            if 2 * len(nodes) > bound and is_quorum(cluster, nodes, names):
+            if (cluster.witness or 2 * len(nodes) > bound) and is_quorum(cluster, nodes, names):
                 return at_ms
         return None
 

@@ -4,7 +4,18 @@ from dataclasses import dataclass
 
 from mdcluster.core.features import LEVEL
 from mdcluster.core.messages import Message
-from mdcluster.core.model import ArrayId, Change, DeviceId, Doubt, Life, NodeId, Stamp, SyncLimits
+from mdcluster.core.model import (
+    ArrayId,
+    Change,
+    DeviceId,
+    Doubt,
+    Life,
+    NodeId,
+    Stamp,
+    SyncLimits,
+    Witness,
+)
+from mdcluster.core.quorum.records import Snapshot, WitnessRecord
 from mdcluster.core.timing import Timing
 
 
@@ -300,6 +311,35 @@ class Preempted:
     path: str
 
 
+# --- quorum ------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class WitnessConfigured:
+    """The witness that this node's settings lead to. problem: why it cannot be identified."""
+
+    witness: Witness | None
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class WitnessAccessed:
+    """With a problem, the write may or may not have been stored."""
+
+    witness: NodeId
+    problem: str
+    records: tuple[WitnessRecord, ...] = ()
+    snapshot: Snapshot | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PeerWaived:
+    """--continue-without: the other of two voters is dead. term: when the members were checked."""
+
+    node: NodeId
+    term: int
+
+
 Event = (
     PeerUp
     | PeerDown
@@ -331,6 +371,9 @@ Event = (
     | MemberFailed
     | Fenced
     | FenceWaits
+    | WitnessConfigured
+    | WitnessAccessed
+    | PeerWaived
     | FenceStarted
     | Preempted
 )

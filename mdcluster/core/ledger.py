@@ -153,7 +153,7 @@ def genesis(cluster_name: str, lines: tuple[Line, ...]) -> ClusterState:
 
 
 def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId, str]) -> bool:
-    """Whether these nodes can decide for this voter set: more than half of its bound lines.
+    """Whether these nodes can decide for this voter set: more than half of its votes.
 
     A line that no node is bound to has no vote and counts for nothing: it is BindVoter that
     changes who decides, one node at a time. (Counted, two lines added before their nodes were
@@ -168,8 +168,14 @@ def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId
     if not cluster.uuid:
         present_names = {names[n] for n in present if n in names}
         return bool(cluster.voters) and all(v.name in present_names for v in cluster.voters)
-    bound = [v.node for v in cluster.voters if v.node is not None]
-    return 2 * sum(1 for node in bound if node in present) > len(bound)
+    votes = votes_of(cluster)
+    return 2 * sum(1 for node in votes if node in present) > len(votes)
+
+
+def votes_of(cluster: ClusterState) -> list[NodeId]:
+    """The holder of each vote: every bound line once, the witness as often as it has votes."""
+    votes = [v.node for v in cluster.voters if v.node is not None]
+    return votes + [cluster.witness.id] * cluster.witness.votes if cluster.witness else votes
 
 
 def may_vote(cluster: ClusterState, node: NodeId, name: str | None) -> bool:

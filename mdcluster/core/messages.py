@@ -21,6 +21,7 @@ from mdcluster.core.model import (
     Plan,
     Stamp,
     TimingValues,
+    Witness,
     Words,
 )
 
@@ -96,6 +97,17 @@ class BeatAck:
     digest: int
     file_digest: str
     trouble: Words = ""
+
+
+@dataclass(frozen=True, slots=True)
+class WitnessReport:
+    """Node -> writer. wanted: the witness of its settings. verified: the one on which it sees the
+    writer's heartbeats."""
+
+    SINCE: ClassVar[int] = 3
+    term: U32
+    wanted: Witness | None
+    verified: NodeId | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -343,6 +355,7 @@ Message = (
     | Transfer
     | Beat
     | BeatAck
+    | WitnessReport
     | Query
     | Report
     | Propose

@@ -264,6 +264,16 @@ class Voter:
 
 
 @dataclass(frozen=True, slots=True)
+class Witness:
+    """Passive storage that votes. id: read from the storage itself. kind: 'disk' or 'etcd'."""
+
+    id: NodeId
+    kind: str
+    votes: int
+    last_man_standing: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Gone:
     """An array that was released: its entries up to this stamp are void, wherever they turn up.
 
@@ -286,6 +296,7 @@ class ClusterState:
     level: int = added(FIRST_LEVEL)  # the feature level; it never goes down
     timing: TimingValues = added(())  # in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # during a change of timings: the target
+    witness: Witness | None = added(None)
 
     def voter(self, node: NodeId) -> Voter | None:
         return next((v for v in self.voters if v.node == node), None)
@@ -595,6 +606,14 @@ class RemoveVoter:
 
 
 @dataclass(frozen=True, slots=True)
+class SetWitness:
+    """One step in adding, weighting or removing the witness. The writer's own."""
+
+    SINCE: ClassVar[int] = 3
+    witness: Witness | None
+
+
+@dataclass(frozen=True, slots=True)
 class ForgetArray:
     """Every member of the released array is plain: the cluster forgets it. The writer's own.
 
@@ -667,7 +686,7 @@ ArrayChange = (
     | SettleBitmap
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
-VoterChange = BindVoter | AddVoter | RemoveVoter
+VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness
 ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure
 Change = ArrayChange | ClusterChange
 

@@ -113,6 +113,9 @@ from mdcluster.core.model import (
     StartArray,
     SyncLimits,
 )
+from mdcluster.core.quorum.reconfigure import WitnessSetup
+from mdcluster.core.quorum.waiver import Waiver
+from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rounds import Rounds
 from mdcluster.core.timing import Timing
 from mdcluster.core.upgrade import Upgrade
@@ -250,6 +253,9 @@ class Node:
             env, self.departures, self.feeding, in_use=in_use, spectator=lambda: self._spectator
         )
         self.pins = Pins(env)
+        self.witness = WitnessVoter(self)
+        self.witness_setup = WitnessSetup(self)
+        self.waiver = Waiver(self)
 
     def _compose_writer(self, local_fault: str, limits: SyncLimits) -> None:
         """What has something to do only while this node is the writer."""
@@ -310,6 +316,7 @@ class Node:
 
     def _finish(self) -> list[Effect]:
         """What follows of any change."""
+        self.waiver.tend()
         self.membership.check_io_lease()
         self.pins.tend(
             self.replica.states, self.membership.unsettled, alone=not self._hears_writer()
@@ -319,6 +326,7 @@ class Node:
         if self.election.handing_over is None:
             self.departures.try_stop()
         self.feeding.tend(self.membership.io_lease_until_ms)
+        self.witness.tend()
         effects = self.env.take_effects()
         for effect in effects:
             if isinstance(effect, GATED):
@@ -394,6 +402,7 @@ class Node:
     # --- beats and reports --------------------------------------------------------------
 
     def on_beat(self, sender: Life, msg: Beat) -> None:
+        self.witness_setup.report_to(sender.node)
         self.membership.on_beat(sender, msg, self.replica.digest, self.lines_digest)
 
     def on_query(self, sender: Life, msg: Query) -> None:

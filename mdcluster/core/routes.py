@@ -23,6 +23,7 @@ from mdcluster.core.events import (
     NoncesWritten,
     PeerDown,
     PeerUp,
+    PeerWaived,
     PersistFailed,
     PersistRecovered,
     Preempted,
@@ -37,6 +38,8 @@ from mdcluster.core.events import (
     SyncStopped,
     Tick,
     TimingChanged,
+    WitnessAccessed,
+    WitnessConfigured,
     Wondered,
 )
 from mdcluster.core.leader import commits
@@ -69,8 +72,10 @@ from mdcluster.core.messages import (
     Transfer,
     Vote,
     Vouch,
+    WitnessReport,
 )
 from mdcluster.core.model import ArrayId, Life, NodeId
+from mdcluster.core.quorum import witness
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -109,6 +114,9 @@ def event_handlers(node: "Node") -> dict[type, Callable[[Any], None]]:
         SlotZeroed: lambda e: node.to_pass(e.array, lambda pass_: pass_.on_slot_zeroed(e)),
         SyncStopped: node.on_sync_stopped,
         MemberFailed: node.on_member_failed,
+        WitnessConfigured: node.witness_setup.on_configured,
+        WitnessAccessed: node.witness.on_accessed,
+        PeerWaived: node.waiver.on_waived,
         Fenced: node.membership.on_confirmed,
         FenceWaits: node.membership.on_fence_waits,
     }
@@ -124,6 +132,7 @@ def message_handlers(node: "Node") -> dict[type, Callable[[Life, Any], None]]:
         Transfer: node.election.on_transfer,
         Beat: node.on_beat,
         BeatAck: node.writer.on_beat_ack,
+        WitnessReport: node.witness_setup.on_report,
         Query: node.on_query,
         Report: node.membership.on_report,
         Propose: node.writer.on_propose,
@@ -152,6 +161,7 @@ def timer_handlers(node: "Node") -> dict[str, Callable[[TimerKey], None]]:
     return {
         election.TIMER: lambda _: node.election.on_timer(),
         "lease": lambda _: node.election.on_lease_timer(),
+        witness.TIMER: lambda _: node.witness.on_timer(),
         "beat": node.writer.on_beat_timer,
         "io": lambda _: None,  # looked at after every step
         "silence": lambda _: None,  # so are the reads to be pinned

@@ -47,6 +47,9 @@ class NodeView:
     levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each supports
     versions: tuple[tuple[NodeId, str], ...] = ()
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
+    witness_usable: bool = False  # its vote counts for the side that this node is on
+    witness_warning: str = ""
+    waived: NodeId | None = None  # the peer of --continue-without
 
 
 def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
@@ -76,6 +79,9 @@ def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
         waiting=tuple(waits(node)) if with_waits else (),
         names=tuple(sorted(node.env.names.items())),
         up=frozenset(membership.up),
+        witness_usable=node.witness.shows_writer,
+        witness_warning=node.witness_setup.warning,
+        waived=node.waiver.peer,
         levels=tuple(node.upgrade.levels.items()),
         versions=tuple((n, profile.version) for n, profile in node.upgrade.profiles.items()),
         to_upgrade=tuple(node.upgrade.behind(LEVEL)) if ledger.cluster.level < LEVEL else (),

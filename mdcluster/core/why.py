@@ -10,6 +10,7 @@ from mdcluster.core.leader.evaluation import state_of
 from mdcluster.core.leader.preparing import Missing
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life
+from mdcluster.core.quorum.explain import shortfall
 from mdcluster.core.rules.arrays import LAST_IS_LOST, free_slots
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause, Wait
@@ -89,11 +90,11 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
     bound = [v for v in cluster.voters if v.node is not None]
     gone = tuple(v.name for v in bound if v.node not in up)
     there = len(bound) - len(gone)
-    if gone and 2 * there <= len(bound):
+    if gone and (short := shortfall(node, up)) is not None:
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        return text, gone, f"{len(bound) // 2 + 1 - there} more voter(s) can be reached"
+        return text + short.cause, gone, f"{short.hosts} more voter(s) can be reached{short.ends}"
     return "an election is in progress", (), "a writer is elected"
 
 

@@ -87,6 +87,7 @@ class Writer:
         if self._node.election.is_writer and self._node.election.ready:
             self._node.keeper.tend(self._node.lines, self._node.lines_digest)
             self.upgrade.tend()
+            self._node.witness_setup.tend()
 
     def on_beat_timer(self, _: TimerKey) -> None:
         self._node.membership.beat()
@@ -177,6 +178,9 @@ class Writer:
         self, array: str, life: Life, missing: dict[DeviceId, str], problem: str
     ) -> None:
         self._node.keeper.note_missing(array, life, missing, problem)
+
+    def in_reach(self, voters: ClusterState) -> bool:
+        return self._node.witness_setup.in_reach(voters)
 
     def at_rest(self, state: ArrayState) -> bool:
         return self._node.keeper.at_rest(state)

@@ -316,7 +316,15 @@ class Checkers:
             if voter.node is not None
             and self.durable.get((voter.node, entry.key), ZERO) >= entry.stamp
         )
-        return 2 * count > sum(1 for voter in cluster.voters if voter.node is not None)
+        total, witness = sum(voter.node is not None for voter in cluster.voters), cluster.witness
+        total += witness.votes if witness else 0
+        if 2 * count > total:
+            return True
+        if witness is None or self.durable.get((witness.id, entry.key), ZERO) < entry.stamp:
+            return self.world.witnesses.stored_by_survivor(entry)
+        enough = 2 * (count + witness.votes) > total
+        self.world.load["commits that needed the witness"] += enough
+        return enough
 
     def stopped(self, host: Host, kept: tuple[ArrayId, ...]) -> None:
         """A daemon says that it may end: unless its time was out, in order."""

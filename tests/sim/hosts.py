@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from mdcluster.core.effects import (
     NEVER,
+    AccessWitness,
     AllowFeeding,
     Answer,
     Effect,
@@ -194,6 +195,7 @@ class Host:
         self.core = self.world.make_core(self)
         self.world.say(self, "starts as", self.life.boot_id, "with", *inherited)
         self.carry(self.core.start())
+        self.world.witnesses.tell(self)
         self.world.network.reconsider(self)
         for event in self.md.still_blocked():
             self.deliver(event)
@@ -346,6 +348,8 @@ class Host:
                 self.world.saw(self, effect)
             elif kind is AllowFeeding:
                 self.watchdog.allow(effect.until_ms)  # type: ignore[union-attr]
+            elif kind is AccessWitness:
+                self.world.witnesses.access(self, effect)
             elif kind is Notify:
                 self.world.noticed(self, effect)  # type: ignore[arg-type]
             else:

@@ -1,6 +1,6 @@
 """Run many seeds, or replay one in words.
 
-    python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2]
+    python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2] [--witness]
     python -m tests.sim.run --replay SEED [--everything]
 
 Prints seeds, simulated hours, speed against real time and the load that was on; a run whose
@@ -21,8 +21,10 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
+from tests.sim import witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.swarm import run_seed
+from tests.sim.witness_worlds import SHARE, witness_mix
 from tests.sim.words import Words
 
 SAMPLE = 8
@@ -72,13 +74,18 @@ class Result:
     load: Counter[str] = field(default_factory=Counter)
 
 
+def mix_of(seed):
+    return None if seed % SHARE else witness_mix(seed)
+
+
 def one(seed: int) -> Result:
     """Run one seed."""
     try:
-        world, violation = run_seed(seed, node_core)
+        world, violation = run_seed(seed, node_core, mix_of(seed))
     except Exception as error:  # noqa: BLE001 - name the seed; its replay shows the traceback
         return Result(seed, f"the simulator raised {error!r}", 0, 0)
     load = Counter(world.load)
+    load["witness worlds"] = int(seed % SHARE == 0)
     load["events"] = world.events
     load["messages"] = world.network.sent
     load["messages lost"] = world.network.lost
@@ -115,9 +122,10 @@ def traces_again(seeds: list[int]) -> list[int]:
 
 def too_low(load: Counter[str], seeds: int) -> list[str]:
     """Which kinds of load were missing."""
+    wanted = witness_worlds.LOAD_MIN if load["witness worlds"] == seeds else LOAD_MIN
     return [
         f"{name}: {load[name] / seeds:.2f} a seed, expected {least}"
-        for name, least in LOAD_MIN.items()
+        for name, least in wanted.items()
         if load[name] < least * seeds
     ]
 
@@ -148,6 +156,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=100)
     parser.add_argument("--first", type=first_seed, default=1, help="a number, or 'random'")
     parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
+    parser.add_argument("--witness", action="store_true", help="only worlds with a witness")
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
     parser.add_argument("--traces", help=argparse.SUPPRESS)
@@ -159,11 +168,13 @@ def main(argv: list[str] | None = None) -> int:
     if args.replay is not None:
         return replay(args.replay, everything=args.everything)
     print(f"seeds {args.first} to {args.first + args.seeds - 1}", flush=True)
-    return many(list(range(args.first, args.first + args.seeds)), args.jobs)
+    step = SHARE if args.witness else 1
+    return many([step * n for n in range(args.first, args.first + args.seeds)], args.jobs)
 
 
 def replay(seed: int, *, everything: bool) -> int:
-    world, violation = run_seed(seed, node_core, words=Words(sys.stdout, everything=everything))
+    words = Words(sys.stdout, everything=everything)
+    world, violation = run_seed(seed, node_core, mix_of(seed), words=words)
     print(f"seed {seed}: {violation or 'no violation'}; trace {world.trace:016x}")
     return 1 if violation else 0
 

@@ -87,6 +87,7 @@ class Mix:
     quirks: Quirks = field(default_factory=Quirks)
     dry_runs: bool = False
     script: Callable[[Run], None] | None = None
+    setup: Callable[[Run], None] | None = None  # before the first host starts
 
 
 def random_mix(seed: int) -> Mix:
@@ -194,6 +195,8 @@ class Run:
         self.faults = Faults(self.world, self.boot)
         self.trouble = False
         self._people()
+        if self.mix.setup is not None:
+            self.mix.setup(self)
 
     def _people(self) -> None:
         mix, world = self.mix, self.world
@@ -289,6 +292,7 @@ class Run:
         world.say(None, "all faults heal")
         world.network.weather = Weather()
         world.network.heal()
+        world.witnesses.heal()
         world.at_stage = None
         world.quirks.copies_short = 0.0
         for disk in world.disks.values():
@@ -325,6 +329,7 @@ class Run:
         """What is not as it should be in quiet times."""
         world = self.world
         waits = [f"{h.name} is down" for h in world.hosts if not h.up]
+        waits += world.witnesses.waits()
         if not any(h.up and h.gate_open() for h in world.hosts):
             waits.append("no writer")
         waits += [

@@ -33,6 +33,7 @@ from tests.sim.checkers import Checkers
 from tests.sim.disks import Disk
 from tests.sim.hosts import Core, Host
 from tests.sim.network import Network, Weather
+from tests.sim.witness import Witnesses
 from tests.sim.workload import Workload
 from tests.timings import short
 
@@ -127,6 +128,7 @@ class World:
         self.network = Network(self, weather)
         self.check = Checkers(self)
         self.workload = Workload(self)
+        self.witnesses = Witnesses(self)
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
         self._codes: dict[type, int] = {}

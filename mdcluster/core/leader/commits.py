@@ -106,6 +106,7 @@ class Commits:
             missing=self.applied.missing,
             progress=writer.progress,
             upgrade=writer.upgrade,
+            in_reach=writer.in_reach,
         )
         self._recommits: set[str] = set()
         self._refused: dict[str, str] = {}  # by proposal, why; the newest last

@@ -59,8 +59,10 @@ class Evaluation:
         missing: Callable[[Track, Commit], list[Life]],
         progress: Callable[[ArrayState], Checkpoint | None],
         upgrade: Upgrade,
+        in_reach: Callable[[ClusterState], bool],
     ) -> None:
         self._upgrade = upgrade
+        self._in_reach = in_reach
         self._env = env
         self._ledger = ledger
         self._membership = membership
@@ -261,6 +263,8 @@ class Evaluation:
         voters = change_voters(state, change)
         if isinstance(voters, Refused) or voters == state:
             return ""
+        if not self._in_reach(voters):
+            return "the new voters would have no quorum; bring back the witness or another node"
         joins = isinstance(change, BindVoter) and voters.voter(change.node)
         if joins and joins.node and not self._upgrade.has_stored(joins.node):
             return f"{joins.name} gets its vote once it has stored the cluster's timings"

@@ -83,6 +83,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.BindVoter: Policy.CHANGES_VOTERS,
     model.AddVoter: Policy.CHANGES_VOTERS,
     model.RemoveVoter: Policy.CHANGES_VOTERS,
+    model.SetWitness: Policy.CHANGES_VOTERS | Policy.UNTRACKED,
     model.ForgetArray: Policy.NONE,
     model.EraseDevice: Policy.RECORD_NOOP,
     model.Reconfigure: Policy.UNTRACKED,

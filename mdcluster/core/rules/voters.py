@@ -21,11 +21,13 @@ from mdcluster.core.model import (
     Gone,
     NodeId,
     RemoveVoter,
+    SetWitness,
     Voter,
     VoterChange,
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.witness import is_single_step
 
 
 def birth(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
@@ -47,7 +49,15 @@ def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Re
         return _add(state, change)
     if isinstance(change, RemoveVoter):
         return _remove(state, change)
+    if isinstance(change, SetWitness):
+        return _set_witness(state, change)
     return _bind(state, change)
+
+
+def _set_witness(state: ClusterState, change: SetWitness) -> ClusterState | Refused:
+    if not is_single_step(state.witness, change.witness):
+        return Refused("the witness gains or loses one vote at a time")
+    return state if change.witness == state.witness else replace(state, witness=change.witness)
 
 
 def _add(state: ClusterState, change: AddVoter) -> ClusterState | Refused:

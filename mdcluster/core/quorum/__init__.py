@@ -1,0 +1,1 @@
+"""Votes that no running host casts: the witness, and the waiver for a dead peer."""

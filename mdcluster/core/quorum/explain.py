@@ -1,0 +1,39 @@
+"""What --why says about a missing quorum, beyond the hosts that are not reached."""
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from mdcluster.core.ledger import votes_of
+from mdcluster.core.model import NodeId
+from mdcluster.core.quorum.waiver import sole_peer
+
+if TYPE_CHECKING:
+    from mdcluster.core.node import Node
+
+
+class Shortfall(NamedTuple):
+    """hosts: how many more are needed. cause, ends: appended to the texts of the wait."""
+
+    hosts: int
+    cause: str = ""
+    ends: str = ""
+
+
+def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
+    """None if these nodes can elect a writer."""
+    cluster = node.ledger.cluster
+    votes, witness = votes_of(cluster), cluster.witness
+    hosts = len(votes) // 2 + 1 - sum(vote in up for vote in votes)
+    if hosts <= 0 or node.waiver.peer is not None:
+        return None
+    if peer := sole_peer(cluster, node.me.node):
+        name = next(voter.name for voter in cluster.voters if voter.node == peer)
+        ends = f"; if {name} is powered off: mdcadm --continue-without {name}"
+        return Shortfall(hosts, "; two nodes without a witness need each other", ends)
+    if witness is None or not witness.votes:
+        return Shortfall(hosts)
+    if problem := node.witness.problem:
+        ends = ", or the witness is back" if witness.votes >= hosts else ""
+        return Shortfall(hosts, f"; the witness cannot be used: {problem}", ends)
+    if holder := node.witness.lease_holder:
+        return Shortfall(hosts, f"; {holder} holds the lease on the witness")
+    return Shortfall(hosts - witness.votes) if hosts > witness.votes else None

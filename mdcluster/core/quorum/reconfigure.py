@@ -1,0 +1,118 @@
+"""Brings the committed witness in line with the nodes' settings, one vote at a time.
+
+* The witness is added, replaced or removed once every voter that the writer hears asks for it.
+* It gains a vote only while all of them see the writer's heartbeats on it.
+* With a witness, the voters never change to a set whose quorum is out of reach.
+"""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from mdcluster.core.events import WitnessConfigured
+from mdcluster.core.leader.tracks import Stage
+from mdcluster.core.ledger import is_quorum
+from mdcluster.core.messages import WitnessReport
+from mdcluster.core.model import CLUSTER_KEY, ClusterState, Life, NodeId, SetWitness, Witness
+from mdcluster.core.rules.witness import next_step
+
+if TYPE_CHECKING:
+    from mdcluster.core.node import Node
+
+
+class WitnessSetup:
+    """Followers report with each heartbeat; the writer proposes."""
+
+    def __init__(self, node: "Node") -> None:
+        self._node = node
+        # None until the shell has spoken, so that a starting node asks for no removal.
+        self.configured: WitnessConfigured | None = None
+        self._reports: dict[NodeId, WitnessReport] = {}
+
+    def on_configured(self, ev: WitnessConfigured) -> None:
+        self.configured = ev
+
+    def on_report(self, sender: Life, msg: WitnessReport) -> None:
+        self._reports[sender.node] = msg
+
+    def _own_report(self) -> WitnessReport | None:
+        """None in a cluster that neither has nor wants a witness."""
+        node, configured = self._node, self.configured
+        present = node.ledger.cluster.witness
+        if configured is None or configured.problem:
+            wanted = replace(present, votes=0) if present else None
+        else:
+            wanted = configured.witness
+        if present is None and wanted is None:
+            return None
+        verified = present.id if present and node.witness.shows_writer else None
+        return WitnessReport(node.ledger.term, wanted, verified)
+
+    def report_to(self, writer: NodeId) -> None:
+        if report := self._own_report():
+            self._node.env.send(writer, report, urgent=True)
+
+    # --- the writer ------------------------------------------------------------------------
+
+    def _live_reports(self, own: WitnessReport) -> dict[str, WitnessReport | None]:
+        node = self._node
+        reports = {n: r for n, r in self._reports.items() if r.term == own.term}
+        reports[node.me.node] = own
+        return {
+            voter.name: reports.get(voter.node)
+            for voter in node.ledger.cluster.voters
+            if voter.node is not None and node.membership.alive(voter.node)
+        }
+
+    def _dissenters(self, own: WitnessReport) -> list[str]:
+        reports = self._live_reports(own).items()
+        return [name for name, r in reports if r is None or r.wanted != own.wanted]
+
+    def _unverified(self, own: WitnessReport, witness: Witness) -> list[str]:
+        reports = self._live_reports(own).items()
+        return [name for name, r in reports if r is None or r.verified != witness.id]
+
+    def tend(self) -> None:
+        own, cluster = self._own_report(), self._node.ledger.cluster
+        track = self._node.commits.tracks.get(CLUSTER_KEY)
+        if own is None or track is None or cluster.level < SetWitness.SINCE:
+            return
+        if track.stage is not Stage.IDLE or track.queue or self._node.waiver.peer:
+            return
+        present = cluster.witness
+        step = next_step(cluster, present if self._dissenters(own) else own.wanted)
+        if step and present and step.votes > present.votes and self._unverified(own, present):
+            return
+        if step != present:
+            self._node.commits.own(SetWitness(step))
+
+    def in_reach(self, cluster: ClusterState) -> bool:
+        """Whether the writer would keep its quorum under this voter set."""
+        node = self._node
+        if cluster.witness is None:
+            return True
+        live = {v.node for v in cluster.voters if v.node and node.membership.alive(v.node)}
+        if node.witness.shows_writer:
+            live.add(cluster.witness.id)
+        return is_quorum(cluster, live, node.env.names)
+
+    @property
+    def warning(self) -> str:
+        """Why the witness is not as configured, or would not serve every node; else ''."""
+        node, own = self._node, self._own_report()
+        cluster = node.ledger.cluster
+        if self.configured is not None and self.configured.problem:
+            return self.configured.problem
+        if own is None or node.witness.problem or not node.election.is_voter:
+            return node.witness.problem
+        if cluster.level < SetWitness.SINCE:
+            return "a witness is used once all nodes are upgraded"
+        if not node.election.is_writer:
+            blind = cluster.witness and node.election.writer and own.verified is None
+            return "the writer's heartbeats are not visible on it" if blind else ""
+        if names := self._dissenters(own):
+            return f"[quorum] leads to another witness, or to none, on {', '.join(names)}"
+        if cluster.witness and (names := self._unverified(own, cluster.witness)):
+            return f"the writer's heartbeats are not visible on it from {', '.join(names)}"
+        if next_step(cluster, own.wanted) != cluster.witness:
+            return "the change of the witness waits until enough nodes are up"
+        return ""

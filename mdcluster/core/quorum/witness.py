@@ -1,0 +1,232 @@
+"""The witness as a voter: turns reads and writes of passive storage into votes and acks.
+
+Each access writes this node's record and then reads all records (Gafni and Lamport, "Disk Paxos",
+2003), so of two nodes at least one sees the other. docs/adr/0030-witness.md has the argument.
+
+* The witness votes for a candidate if no other record has reached its term and every other lease
+  has been seen unchanged for its whole length. The vote carries the newest snapshot.
+* It acknowledges a writer's heartbeat round and snapshot if no record has a higher term.
+* A node has one access in flight per witness, however long that takes.
+"""
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.election import Role
+from mdcluster.core.events import WitnessAccessed
+from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
+from mdcluster.core.model import Entry, Life, NodeId
+from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+
+if TYPE_CHECKING:
+    from mdcluster.core.node import Node
+
+TIMER = "witness"
+IDLE_HEARTBEATS = 4
+"""A follower that hears its writer reads the witness this rarely, to report on its health."""
+
+
+@dataclass(frozen=True, slots=True)
+class Intent:
+    """The state that an access is made for; its result counts for nothing else."""
+
+    role: Role
+    term: int
+    round: int = 0
+    entries: tuple[Entry, ...] = ()
+
+
+@dataclass(slots=True)
+class Link:
+    """This node's dealings with one witness."""
+
+    intent: Intent | None = None  # of the latest access
+    began_ms: int = 0
+    busy: bool = False
+    error: str = ""
+    slow: bool = False  # the last access took too long to sustain a lease
+    lease_until_ms: int = 0  # claimed there and not yet released
+    acked_term: int = 0
+    # Each other node's record, and when it was first read.
+    seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
+
+
+class WitnessVoter:
+    """Idle unless the cluster entry names a witness."""
+
+    def __init__(self, node: "Node") -> None:
+        self._node = node
+        self._env = node.env
+        self._links: dict[NodeId, Link] = {}
+        self._failing = False
+
+    @property
+    def _link(self) -> Link | None:
+        witness = self._node.ledger.cluster.witness
+        return self._links.get(witness.id) if witness else None
+
+    # --- accesses --------------------------------------------------------------------------
+
+    def tend(self) -> None:
+        """After every step: begin an access if one is due."""
+        witness = self._node.ledger.cluster.witness
+        if witness is None or not self._node.election.is_voter:
+            return
+        link = self._link
+        if link is None:
+            self._links = {key: old for key, old in self._links.items() if old.busy}
+            link = self._links[witness.id] = Link()
+        if self._env.timers.at_ms((TIMER,)) is None:
+            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
+        if not link.busy and self._is_due(link, intent := self._intent()):
+            link.intent, link.began_ms, link.busy = intent, self._env.now_ms, True
+            record, fetch = self._record(link, intent), intent.role is Role.CANDIDATE
+            self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), fetch))
+
+    def _intent(self) -> Intent:
+        election, ledger = self._node.election, self._node.ledger
+        if election.is_writer:
+            return Intent(Role.WRITER, ledger.term, election.round, (*ledger.entries.values(),))
+        return Intent(election.role, ledger.term)
+
+    def _is_due(self, link: Link, intent: Intent) -> bool:
+        if not link.error and intent != link.intent:
+            return True
+        now_ms, pause_ms = self._env.now_ms, self._env.timing.heartbeat_ms
+        heard_ms = self._node.election.heard_ms
+        if intent.role is Role.WRITER and not link.error:
+            return False  # the next heartbeat changes the intent
+        if intent.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
+            pause_ms *= IDLE_HEARTBEATS
+        return now_ms - link.began_ms >= pause_ms
+
+    def _record(self, link: Link, intent: Intent) -> WitnessRecord | None:
+        env, lease_ms = self._env, 0
+        if intent.role in (Role.WRITER, Role.CANDIDATE):
+            # A lease claimed under longer timings may still be running.
+            link.lease_until_ms = max(link.lease_until_ms, env.now_ms + env.timing.sticky_ms)
+            lease_ms = link.lease_until_ms - env.now_ms
+        elif not link.lease_until_ms:
+            return None
+        return WitnessRecord(env.me.node, env.name, intent.term, lease_ms, env.now_ms)
+
+    def _snapshot(self, intent: Intent) -> Snapshot | None:
+        if intent.role is not Role.WRITER:
+            return None
+        projected = tuple(sorted(self._node.ledger.projected.items()))
+        return Snapshot(intent.term, intent.entries, projected)
+
+    def on_accessed(self, ev: WitnessAccessed) -> None:
+        link = self._links[ev.witness]
+        intent, now_ms = link.intent, self._env.now_ms
+        assert intent is not None
+        link.busy, link.error = False, ev.problem
+        link.slow = self._overdue(link)
+        if ev.problem:
+            return
+        if intent.role not in (Role.WRITER, Role.CANDIDATE):
+            link.lease_until_ms = 0
+        for record in ev.records:
+            known = link.seen.get(record.node)
+            if record.node != self._env.me.node and (known is None or known[0] != record):
+                link.seen[record.node] = record, now_ms
+        role = self._node.election.role
+        if link is not self._link or intent.term != self._node.ledger.term:
+            return
+        if intent.role is Role.CANDIDATE:
+            self._vote(link, ev, intent.term)  # a late vote counts too
+        elif role is Role.PRE_CANDIDATE:
+            self._pre_vote(link, ev)
+        elif role is intent.role is Role.WRITER:
+            self._acknowledge(link, ev, intent)
+
+    # --- its votes -------------------------------------------------------------------------
+
+    @staticmethod
+    def _lease_holder(link: Link) -> WitnessRecord | None:
+        """Another node whose lease may have been running when the latest access began."""
+        for record, since_ms in link.seen.values():
+            if record.lease_ms and link.began_ms < since_ms + record.lease_ms:
+                return record
+        return None
+
+    @staticmethod
+    def _highest_term(ev: WitnessAccessed) -> int:
+        return max((record.term for record in ev.records), default=0)
+
+    @staticmethod
+    def _has_rival(link: Link, term: int) -> bool:
+        return any(record.term >= term for record, _ in link.seen.values())
+
+    def _pre_vote(self, link: Link, ev: WitnessAccessed) -> None:
+        ledger = self._node.ledger
+        if self._lease_holder(link) is not None:
+            return
+        if self._highest_term(ev) > ledger.term:
+            ledger.enter(self._highest_term(ev), None)
+        reply = PreVoteReply(ledger.term, True, "")
+        self._node.election.on_pre_vote_reply(Life(ev.witness, ""), reply)
+
+    def _vote(self, link: Link, ev: WitnessAccessed, term: int) -> None:
+        if self._has_rival(link, term) or self._lease_holder(link) is not None:
+            return
+        newest = ev.snapshot or Snapshot(0, (), ())
+        vote = Vote(term, True, "", newest.entries, newest.projected)
+        self._node.election.on_vote(Life(ev.witness, ""), vote)
+
+    def _acknowledge(self, link: Link, ev: WitnessAccessed, intent: Intent) -> None:
+        election, commits = self._node.election, self._node.commits
+        if (term := self._highest_term(ev)) > intent.term:
+            election.raise_term(term, f"term {term} seen on the witness")
+            return
+        link.acked_term = intent.term
+        had_lease = election.has_lease
+        election.on_round_ack(ev.witness, intent.round)
+        if election.has_lease and not had_lease:
+            commits.gate_opened()
+        for entry in intent.entries:
+            commits.on_replicate_ack(ev.witness, ReplicateAck(intent.term, entry.key, entry.stamp))
+
+    # --- its health ------------------------------------------------------------------------
+
+    def _overdue(self, link: Link) -> bool:
+        """A lease must outlast the access that won it and the one that renews it."""
+        return self._env.now_ms - link.began_ms > self._env.timing.lease_usable_ms // 2
+
+    @property
+    def problem(self) -> str:
+        """Why this node cannot count on the witness; '' if it can."""
+        link = self._link
+        if link is None:
+            return ""
+        if not link.error and (link.slow or (link.busy and self._overdue(link))):
+            return f"no answer within {self._env.timing.lease_usable_ms // 2} ms"
+        return link.error
+
+    @property
+    def lease_holder(self) -> str:
+        """The name of another node that holds the witness's vote, or ''."""
+        record = self._lease_holder(self._link) if self._link else None
+        return record.name if record else ""
+
+    @property
+    def shows_writer(self) -> bool:
+        """Whether the writer's heartbeats arrive there: not so on a copy of the witness."""
+        link, election, term = self._link, self._node.election, self._node.ledger.term
+        if link is None or self.problem or election.writer is None:
+            return False
+        if election.is_writer:
+            return link.acked_term == term
+        record, since_ms = link.seen.get(election.writer, (None, 0))
+        if record is None or record.term != term:
+            return False
+        return link.began_ms < since_ms + record.lease_ms
+
+    def on_timer(self) -> None:
+        problem = self.problem
+        if problem and not self._failing:
+            self._env.notify("witness_lost", why=problem)
+        elif self._failing and not problem and self._link is not None:
+            self._env.notify("witness_recovered")
+        self._failing = bool(problem)

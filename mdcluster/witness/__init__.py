@@ -1,0 +1,1 @@
+"""The storage behind the witness: one port, a quorum disk and etcd."""

@@ -1,0 +1,138 @@
+"""Witnesses as the port describes them, and the marks of --continue-without on the members."""
+
+from collections import Counter
+from dataclasses import replace
+
+from mdcluster.core.events import PeerWaived, WitnessAccessed, WitnessConfigured
+from mdcluster.core.model import ZERO, Witness
+from mdcluster.core.quorum.waiver import sole_peer
+from mdcluster.core.rules.witness import next_step
+
+
+class Storage:
+    """One witness. The write, the read of each record and the answer are separate moments."""
+
+    def __init__(self, world, name):
+        self.world = world
+        self.id = name
+        self.records = {}
+        self.snapshots = {}
+        self.mend()
+
+    def mend(self):
+        self.unseen_by = set()
+        self.hangs_until_us = Counter()
+        self.slow_us = 0
+        self.tears = 0.0
+
+    def _then(self, host, call, *args):
+        hang_us = max(self.hangs_until_us[host.index] - self.world.now_us, 0)
+        host.later(hang_us + self.world.rng.randrange(50, 1000 + self.slow_us), call, *args)
+
+    def _fails(self, host, effect):
+        torn = self.tears and self.world.rng.random() < self.tears
+        if not torn and host.index not in self.unseen_by:
+            return False
+        self.world.load["witness accesses torn" if torn else "witness accesses lost"] += 1
+        host.event(WitnessAccessed(effect.witness, "torn" if torn else "unreachable"))
+        return True
+
+    def access(self, host, effect):
+        self._then(host, self._write, host, effect)
+
+    def _write(self, host, effect):
+        if self._fails(host, effect):
+            return
+        if record := effect.record:
+            term = max(record.term, self.records.get(host.node, record).term)
+            self.records[host.node] = replace(record, term=term)
+        if effect.snapshot:
+            self.snapshots[host.node] = effect.snapshot
+            durable = self.world.check.durable
+            for entry in effect.snapshot.entries:
+                where = self.id, entry.key
+                durable[where] = max(entry.stamp, durable.get(where, ZERO))
+        self._then(host, self._read, host, effect, [], [])
+
+    def _read(self, host, effect, records, snapshots):
+        if self._fails(host, effect):
+            return
+        for node in list(self.records)[len(records) :]:
+            records.append(self.records[node])
+            snapshots += [self.snapshots[node]] if effect.fetch and node in self.snapshots else []
+            if self.world.rng.random() < 0.3:
+                self._then(host, self._read, host, effect, records, snapshots)
+                return
+        newest = max(snapshots, key=lambda snapshot: snapshot.term, default=None)
+        self._then(host, host.event, WitnessAccessed(self.id, "", tuple(records), newest))
+
+
+class Witnesses:
+    """All witnesses of a world, and which one each host's settings name."""
+
+    def __init__(self, world):
+        self.world = world
+        self.storages = {}
+        self.copies = {}  # by host index: a clone that it uses in place of the witness
+        self.settings = {}
+        self.wanted = None
+        self.marks = {}  # by node: the term after the one in which it continued alone
+
+    def new(self, last_man_standing=False):
+        name = f"witness-{len(self.storages)}"
+        self.storages[name] = Storage(self.world, name)
+        return Witness(name, "disk", 0, last_man_standing)
+
+    def configure(self, witness, hosts=None):
+        self.wanted = witness
+        for host in self.world.hosts if hosts is None else hosts:
+            self.settings[host.index] = witness
+            self.tell(host)
+
+    def tell(self, host):
+        if host.index in self.settings:
+            host.deliver(WitnessConfigured(self.settings[host.index]))
+
+    def access(self, host, effect):
+        self.copies.get(host.index, self.storages[effect.witness]).access(host, effect)
+
+    def heal(self):
+        self.copies = {}
+        for storage in self.storages.values():
+            storage.mend()
+        if self.settings:
+            self.configure(self.wanted)
+
+    def waits(self):
+        cluster = self.world.check.newest_cluster()
+        settled = cluster is None or next_step(cluster, self.wanted) == cluster.witness
+        return [] if settled else [f"the witness is {cluster.witness}, not {self.wanted}"]
+
+    # --- two nodes without one -------------------------------------------------------------
+
+    def continue_without(self, host):
+        """An administrator who is right about the death of the peer, and knows nothing else."""
+        if not host.up or host.frozen or host.core.known_writer() is not None:
+            return
+        ledger = host.core.ledger
+        peer = sole_peer(ledger.cluster, host.node)
+        if peer is None or any(h.node == peer and h.md_up for h in self.world.hosts):
+            return
+        if peer in host.core.membership.up or self.is_outdated(host, peer):
+            self.world.load["waivers refused"] += 1
+            return
+        self.marks[host.node] = ledger.term + 1
+        self.world.load["waivers"] += 1
+        host.deliver(PeerWaived(peer, ledger.term))
+
+    def is_outdated(self, host, peer):
+        """As mdcluster.members.survivor finds it on the members."""
+        ledger = host.core.ledger
+        if any(e.stamp.term < self.marks.get(peer, 0) for e in ledger.entries.values()):
+            return True
+        found = (d.superblock for d in self.world.disks.values() if d.superblock and not d.plain)
+        return any(entry.stamp > ledger.stamp(entry.key) for entry in found)
+
+    def stored_by_survivor(self, entry):
+        durable = self.world.check.durable
+        return any(durable.get((node, entry.key), ZERO) >= entry.stamp for node in self.marks)

@@ -1,0 +1,108 @@
+"""Seeds whose hosts need a witness for a quorum, or an administrator's --continue-without."""
+
+from dataclasses import replace
+from functools import partial
+from random import Random
+
+from tests.sim.faults import SECOND_US
+from tests.sim.swarm import random_mix
+
+SHARE = 8
+"""One ordinary seed in so many is such a world."""
+FAULTS = ("slow", "hangs", "lost", "one_side", "torn", "changes")
+LOAD_MIN = {
+    "elections": 2.0,
+    "commits": 8.0,
+    "commits that needed the witness": 1.0,
+    "witness accesses lost": 1.0,
+    "witness accesses torn": 0.5,
+    "witness_slow": 0.2,
+    "witness_one_side": 0.2,
+    "witness_changes": 0.2,
+    "waivers": 0.03,
+    "writes_acked": 100.0,
+}
+
+
+def with_witness(run, last_man_standing=False):
+    witnesses = run.world.witnesses
+    witnesses.configure(witnesses.new(last_man_standing))
+
+
+def witness_mix(seed):
+    """The faults of the ordinary seed, more of them against hosts, and those of the witness."""
+    rng, mix = Random(seed * 69_069 + 3), random_mix(seed)
+    faults = [kind for kind in mix.faults if kind != "lost_state"][:4]
+    faults += rng.sample(("crash", "power", "isolate", "partition", "freeze"), 2)
+    mix = replace(mix, faults=tuple(faults), arrays=1, trouble_us=8 * SECOND_US)
+    if rng.random() < 0.1:
+        admin = tuple(kind for kind in mix.admin if kind not in ("reload", "roles"))
+        faults = (*faults, "power", "power")
+        return replace(mix, hosts=2, late_voter=False, admin=admin, faults=faults, script=waives)
+    kinds = rng.sample(FAULTS, rng.randrange(1, 5))
+    if "changes" not in kinds and not {"reload", "roles"} & {*mix.admin}:
+        kinds.append("lost_state")
+    return replace(
+        mix,
+        hosts=rng.choice((2, 2, 2, 2, 3, 4, 4)),
+        setup=partial(with_witness, last_man_standing=rng.random() < 0.4),
+        script=lambda run: WitnessFaults(run, kinds).next(),
+    )
+
+
+def waives(run):
+    if run.trouble:
+        run.world.after_us(run.rng.randrange(100_000, 600_000), waives, run)
+        for host in run.world.hosts:
+            run.world.witnesses.continue_without(host)
+
+
+class WitnessFaults:
+    def __init__(self, run, kinds):
+        self.run, self.kinds = run, kinds
+        self.world, self.rng = run.world, run.rng
+
+    def next(self):
+        if not self.run.trouble:
+            return
+        self.world.after_us(self.rng.randrange(300_000, 3 * SECOND_US), self.next)
+        kind = self.rng.choice(self.kinds)
+        storage = self.rng.choice(list(self.world.witnesses.storages.values())[-2:])
+        self.world.load["witness_" + kind] += 1
+        self.world.say(None, storage.id, kind)
+        getattr(self, kind)(storage)
+        self.world.after_us(self.rng.randrange(200_000, 3 * SECOND_US), storage.mend)
+
+    def _some_hosts(self):
+        return self.rng.sample(self.world.hosts, self.rng.randrange(1, len(self.world.hosts)))
+
+    def slow(self, storage):
+        storage.slow_us = self.rng.choice((20_000, 100_000, 600_000))
+
+    def hangs(self, storage):
+        """A path failover: accesses complete, long after the lease."""
+        until_us = self.world.now_us + self.rng.randrange(500_000, 4 * SECOND_US)
+        for host in self._some_hosts():
+            storage.hangs_until_us[host.index] = until_us
+
+    def lost(self, storage):
+        storage.unseen_by = {host.index for host in self.world.hosts}
+
+    def one_side(self, storage):
+        storage.unseen_by = {host.index for host in self._some_hosts()}
+
+    def torn(self, storage):
+        storage.tears = self.rng.choice((0.05, 0.3))
+
+    def changes(self, storage):
+        """Replaced, removed, weighted anew or taken back, and not always on every host."""
+        witnesses = self.world.witnesses
+        new = witnesses.new(self.rng.random() < 0.5)
+        wanted = self.rng.choice((new, None, replace(new, id=storage.id)))
+        witnesses.configure(wanted, self._some_hosts() if self.rng.random() < 0.2 else None)
+
+    def lost_state(self, _):
+        """Only where the others can do without the host."""
+        entries = [h.store.entries.get("cluster") for h in self.world.hosts if h.boots]
+        if all(e and e.state.witness and e.state.witness.votes for e in entries):
+            self.run.faults.lost_state()
