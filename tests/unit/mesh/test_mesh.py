@@ -292,7 +292,7 @@ async def test_addresses_that_cannot_be_bound() -> None:
         a = await lab.node(1)
         with pytest.raises(MeshError, match=rf"127\.0\.0\.1:{a.ports[0]} of node 'n2'.*in use"):
             await lab.node(2, ports=a.ports)
-        with pytest.raises(MeshError, match=r"192\.0\.2\.1, .* is not configured on this host"):
+        with pytest.raises(MeshError, match=r"192\.0\.2\.1 .* is not configured on this host"):
             await lab.node(3, hosts=("192.0.2.1", "198.51.100.1"))
         with pytest.raises(MeshError, match="cannot be resolved"):
             await lab.node(4, hosts=("no.such.host.invalid",))

@@ -159,7 +159,7 @@ async def test_too_many_connections() -> None:
 @pytest.mark.parametrize(
     ("changes", "reason", "text"),
     [
-        ({"cluster": "other"}, "cluster", "cluster 'other'"),
+        ({"cluster": "other"}, "cluster", "'other'"),
         ({"versions": (2, 3)}, "version", "upgrade mdcluster"),
         ({"timing_digest": "x"}, "timings", "different timings"),
         ({"voters_digest": "x"}, "voters", "different voters"),
