@@ -16,6 +16,7 @@ from mdcluster.config import fencing
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import MISTAKES_MAX, Mistake, SettingsError, Wrong
 from mdcluster.config.fencing import Agent, Fencing
+from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
 from mdcluster.files import read_bounded
 
@@ -371,7 +372,7 @@ class _Reader:
         """What no key shows alone. Wrong keys count as their defaults here: only hints then."""
         if self._mistakes:
             return
-        for text in violations(settings.timing):
+        for text in timing_errors(settings.timing):
             self._mistake("timing", "", text)
         found = fencing.mistakes(settings.fence, settings.timing, settings.driver.kind)
         for section, key, text in found:

@@ -1,0 +1,46 @@
+"""Find a complete fix for unsafe timings: changing one setting often breaks the next rule."""
+
+from collections.abc import Collection
+from dataclasses import asdict, replace
+
+from mdcluster.core.timing import RULES, Timing, mends, violations
+
+_STEPS_MAX = 100
+_HARDWARE = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
+"""These describe the hosts: another value would satisfy the proof without being true."""
+
+
+def repair(timing: Timing, chosen: Collection[str]) -> dict[str, int]:
+    """Changes that together satisfy every rule; empty if none are found.
+
+    The settings in `chosen` are changed only where no other setting helps.
+    """
+    changes: dict[str, int] = {}
+    raised: dict[str, bool] = {}  # a setting moves one way only, or two rules could alternate
+    for _ in range(_STEPS_MAX):
+        trial = replace(timing, **changes)
+        broken = next((rule for rule in RULES if not rule.holds(trial)), None)
+        if broken is None:
+            return {} if violations(trial) else changes
+        options = [
+            (name, value)
+            for name, value in mends(broken, trial)
+            if name not in _HARDWARE and raised.get(name) in (None, value > getattr(trial, name))
+        ]
+        if not options:
+            break
+        name, value = min(options, key=lambda option: option[0] in chosen)
+        changes[name], raised[name] = value, value > getattr(trial, name)
+    return {}
+
+
+def timing_errors(timing: Timing) -> list[str]:
+    """The violated rules. If several settings must change, the last error lists them all."""
+    errors, defaults = sorted(violations(timing)), Timing()
+    if errors:
+        chosen = [name for name, ms in asdict(timing).items() if ms != getattr(defaults, name)]
+        changes = repair(timing, chosen)
+        if len(changes) > 1:
+            settings = ", ".join(f"{name} = {value}" for name, value in changes.items())
+            errors[-1] += f" To satisfy all rules, set on every node: {settings}"
+    return errors
