@@ -29,7 +29,9 @@ detail   --detail --scan
 wait     --wait r
 wait-clean --wait-clean r
 change   /dev/md/r --add A
+change   r --fail B C
 change   --pause r
+change   --action=check r
 why      --why r
 detail   --detail r
 change   --resume r
@@ -41,8 +43,17 @@ history  --history
 history  --history r
 check-timing --check-timing
 """
-FAIL = ("--wait", "--monitor", "none")
-"""Where the exit code may be 1."""
+REFUSED = {"--stop none": "not_found", "r --fail B C": "last_copy", "--action=check r": "conflict"}
+"""The reason code of each command that fails; the writer decides the last two."""
+
+
+def expected_exit(line, document):
+    if line.startswith("wait "):
+        return 0 if document["results"][0]["waited"] else 1
+    code = REFUSED.get(line.split(maxsplit=1)[1])
+    if line.startswith("change "):
+        assert document["results"][-1].get("code") == code, document
+    return 1 if code else 0
 
 
 def mdcadm(daemon: Daemon, words: list[str]) -> list[str]:
@@ -68,11 +79,14 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
                 timeout=60,
                 check=False,
             )
-            assert done.returncode == 0 or any(word in line for word in FAIL), (line, done.stderr)
             documents = done.stdout.splitlines() if name == "monitor" else [done.stdout]
             for document in documents:
                 schemas.check(name, json.loads(document))
             assert documents, line
+            assert done.returncode == expected_exit(line, json.loads(documents[0])), (
+                line,
+                done.stderr,
+            )
         follower = next(d for d in cluster.living if d is not cluster.writer())
         follower.kill()
         while told[-1]["event"] != "node_down":

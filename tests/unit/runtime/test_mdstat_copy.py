@@ -2,6 +2,7 @@
 
 import asyncio
 import resource
+import select
 import threading
 from pathlib import Path
 
@@ -11,24 +12,29 @@ from mdcluster.control.arrays import MdstatData
 from mdcluster.daemon import mdstat
 from mdcluster.daemon.overlay import Overlay
 from mdcluster.runtime import observe
+from tests.unit.control.samples import MDSTAT
 
 LIMIT_S = 20.0
 
 
 async def test_a_change_is_shown_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mdstat, "TICK_S", 3600.0)
-    asked = asyncio.Event()
+    file, data = tmp_path / "mdstat", MdstatData(())
 
-    def source() -> MdstatData:
-        asked.set()
-        return MdstatData(())
+    async def text_after(before):
+        async with asyncio.timeout(LIMIT_S):
+            while True:
+                if file.exists() and (text := file.read_text()) != before:
+                    return text
+                await asyncio.sleep(0.01)
 
-    copy = mdstat.MdstatCopy(tmp_path, source)
+    copy = mdstat.MdstatCopy(tmp_path, lambda: data)
     running = asyncio.create_task(copy.run())
-    await asyncio.wait_for(asked.wait(), LIMIT_S)
-    asked.clear()
+    empty = await text_after("")
+    assert "md_data" not in empty
+    data = MDSTAT
     observe.tell("changed", {})
-    await asyncio.wait_for(asked.wait(), LIMIT_S)
+    assert "md_data : active raid1" in await text_after(empty)
     running.cancel()
     await copy.close()
 
@@ -63,14 +69,20 @@ async def test_what_is_being_written_at_the_end_does_not_stay(
     assert not list(tmp_path.iterdir())
 
 
-def test_it_is_bound_whatever_the_number_of_open_files(tmp_path: Path) -> None:
+def test_the_mount_helper_is_awaited_whatever_the_number_of_open_files(tmp_path, monkeypatch):
+    monkeypatch.setattr("mdcluster.daemon.overlay.END_S", LIMIT_S)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(limits[1], 4096), limits[1]))
     many = [(tmp_path / "file").open("a") for _ in range(1024)]
     bound = Overlay(tmp_path / "file", tmp_path / "target")
     try:
         bound.clear()
+        helper, answered = bound._child, select.poll()
+        assert helper.stdout.fileno() >= 1024  # beyond select(2)
+        answered.register(helper.stdout, select.POLLIN)
+        assert answered.poll(0)
         bound.close()
+        assert helper.returncode is not None
     finally:
         for file in many:
             file.close()

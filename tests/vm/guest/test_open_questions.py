@@ -229,8 +229,8 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
         early.append(len([offset for offset in done if offset // CHUNK not in set_bits]))
         assert writes.join(60)
     told(f"raid{level}: {early} of 6 acknowledged with their bit on no member")
-    if kernel_version() < (6, 5):
-        assert sum(early) == 0
+    # On every kernel, the write that flushes the bitmap page waits for it.
+    assert max(early) <= (0 if kernel_version() < (6, 5) else 5)
 
 
 # --- reads that fail ----------------------------------------------------------------------------
@@ -314,8 +314,7 @@ def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: 
     time.sleep(LOOK_S)
     through = f"{len(writes.acknowledged)} of {WRITES} failing writes through"
     told(f"raid{level}, failfast, writemostly={mostly}: {through}")
-    if mostly and level == 1:
-        assert not writes.acknowledged
+    assert bool(writes.acknowledged) == (not mostly or level == 10)
 
 
 # --- races --------------------------------------------------------------------------------------
