@@ -33,7 +33,7 @@ def why_lines(waiting: Sequence[Waiting]) -> Iterator[str]:
     """Two lines for each thing that does not go on: why; then since when, by whom, until when."""
     for wait in waiting:
         yield one_line(f"{wait.subject}: {wait.reason}")
-        by = f"by {', '.join(wait.by)}" if wait.by else ""
+        by = f"waiting on {', '.join(wait.by)}" if wait.by else ""
         ends = f"ends when {wait.ends}" if wait.ends else ""
         facts = "; ".join(filter(None, [f"for {duration(wait.since_ms)}", by, ends]))
         yield f"    {one_line(facts)}"
@@ -41,11 +41,12 @@ def why_lines(waiting: Sequence[Waiting]) -> Iterator[str]:
 
 def why_text(data: WhyData) -> str:
     """What --why prints, ending in a newline."""
-    lines = [*why_lines(data.waiting)] or ["nothing waits"]
+    lines = [*why_lines(data.waiting)] or ["nothing is blocked"]
     if data.writer not in ("", data.node, *data.answered):
         lines.append(
             one_line(
-                f"as {data.node} sees it; of changes and passes the writer knows: {data.writer}"
+                f"this is node {data.node}'s view; for pending changes and syncs, run --why on "
+                f"the writer, {data.writer}"
             )
         )
     return "".join(f"{line}\n" for line in lines)

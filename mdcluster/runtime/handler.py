@@ -154,7 +154,7 @@ class Handler:
             case Verb.MDSTAT:
                 return views.mdstat(view, here, self._speeds)
             case _:
-                raise RequestError(f"{verb} cannot be asked of this daemon")
+                raise RequestError(f"this daemon does not support {verb}")
 
     def mdstat(self) -> MdstatData:
         """All arrays, without what only the driver knows (clean or active: /proc/mdstat has
@@ -363,8 +363,8 @@ class Handler:
         for node in nodes:
             self._runtime.feed(FenceAcked(node))
         # Only the writer knows whom it waits for; it believes this only of a node that is silent.
-        unless = "" if self._view().role == views.WRITER else ", unless the writer still hears it"
-        sink.done(f"{name} is taken as dead{unless}")
+        unless = "" if self._view().role == views.WRITER else ", unless it still answers the writer"
+        sink.done(f"{name} is declared fenced{unless}")
 
     def _dead_nodes(self, args: NodeArgs) -> tuple[list[NodeId], str]:
         """Whoever was met under that name, for the one that is meant may have been replaced."""
@@ -373,15 +373,21 @@ class Handler:
         found = find_nodes(names, args.node)
         nodes, name = [node for node in found if node != self._runtime.me.node], names[found[0]]
         if not nodes:
-            raise RequestError("this is the node that answers; it is not dead")
+            raise RequestError(
+                "a node cannot declare itself fenced; run --fence-ack on another node"
+            )
         # The writer may wait for a life that a node had before: only it knows.
         awaited = any(w.cause is Cause.FENCING and name in w.by for w in view.waiting)
         answers = any(node in view.up and node not in view.suspects for node in nodes)
         # The writer tells followers of every node that it waits for as a suspect.
         if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
-            raise RequestError(f"{name} is alive: it answers; stop it first")
+            raise RequestError(
+                Reason(Code.CONFLICT, f"{name} is alive and responding; stop it first")
+            )
         if view.writer is None and view.role != views.WRITER:
-            raise RequestError("there is no writer that could go on with it; see --why")
+            raise RequestError(
+                Reason(Code.NO_WRITER, "there is no writer to accept --fence-ack; see --why")
+            )
         return nodes, name
 
     async def _change(self, verb: Verb, args: Args, proposal: str, sink: ReplySink) -> None:
@@ -389,11 +395,11 @@ class Handler:
             await self._until_told(proposal, sink)
         retried = proposal in self._kept
         if not retried and self._is_settled(proposal):  # asked before this daemon started
-            sink.done("was done already", self._outcome(args))
+            sink.done("already done", self._outcome(args))
             return
         if not retried and self._runtime.persist_problem:
             # Nothing this node is asked for could be told from it before it can write again.
-            cause = f"{self._runtime.persist_problem}; ask another node meanwhile"
+            cause = f"{self._runtime.persist_problem}; run the command on another node"
             raise RequestError(Reason(Code.UNAVAILABLE, cause, legacy.NOTHING_CHANGED))
         wishes = await self._meant(verb, args, proposal)
         if len(wishes) > 1 and not retried:
@@ -453,7 +459,9 @@ class Handler:
         """Until a writer has committed what was stored of it before this daemon began, or has
         something else."""
         while not all(committed for _, committed in self._stored(proposal)):
-            sink.waiting("this node has stored it; a writer has to tell whether it is committed")
+            sink.waiting(
+                "the change is stored on this node; a writer must confirm whether it was committed"
+            )
             await self._news()
 
     async def _meant(self, verb: Verb, args: Args, proposal: str) -> tuple[Wish, ...]:
@@ -467,7 +475,7 @@ class Handler:
         asked, wishes = self._kept[proposal]
         if asked != (verb, args):
             raise RequestError(
-                f"the id {shown(proposal)} is that of another change: take a new one"
+                f"proposal id {shown(proposal)} was used for another change; use a new one"
             )
         return wishes
 
@@ -485,7 +493,7 @@ class Handler:
     async def _foresee(self, verb: Verb, args: Args, sink: ReplySink) -> None:
         """A dry run: the way of the change, up to where it would be proposed."""
         if not isinstance(args, ChangeArgs):
-            raise RequestError(f"{verb} changes nothing: a dry run is of a change")
+            raise RequestError(f"{verb} changes nothing, so it has no dry run")
         wishes: tuple[Wish, ...] = ()
         if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
             told = plan.taken_as_dead(self._dead_nodes(args)[1], self.names())

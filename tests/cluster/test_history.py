@@ -71,4 +71,4 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         assert [e["number"] for e in after] == list(range(1, len(after) + 1))
         assert [e["event"] for e in after].count("daemon_started") == 2
         lines = ran(follower, capsys, "--history", "/dev/md/r").splitlines()
-        assert sum(f"(asked by {ME})" in line and "faulty" in line for line in lines) == 1
+        assert sum(f"(requested by {ME})" in line and "faulty" in line for line in lines) == 1

@@ -108,7 +108,7 @@ class KernelHolds(KernelState):
                 done = wanted
 
     def _until_released(self, patience_s: float) -> None:
-        problem = "failure pending: it was not released"
+        problem = "failure pending: not every node has applied it"
         self.until(lambda: not self.held_by_failure(), problem, patience_s)
 
     @property
@@ -283,7 +283,7 @@ class KernelHolds(KernelState):
             set_writable(self.dir.path / "sync_action", True)
             self.dir.write("sync_action", "frozen")
             patience_s = DEVICES_S if self.has_reason_to_wait else GIVE_UP_S
-            self.until(self._is_still, "md does not stop copying", patience_s)
+            self.until(self._is_still, "md did not stop copying", patience_s)
             self.retry(partial(self.dir.write, "sync_min", 0))
             self.retry(partial(self.dir.write, "sync_max", 0))
         self._frozen = True

@@ -160,7 +160,7 @@ class KernelMembers(KernelHolds):
         holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
         if holds and not self.is_last_good(member):
             raise DriverError(
-                f"array {self.name}: {member.path} is not faulty, its held writes stay held"
+                f"array {self.name}: {member.path} is not faulty; its writes stay blocked"
             )
         if status.faulty and not member.failed:  # md has done it by itself
             member.failed = self.was_degraded = True
@@ -213,7 +213,7 @@ class KernelMembers(KernelHolds):
         """A spare, a write target of its role (RECOVERING), or in sync. A spare may get a role."""
         spare = self.members.get(entry.device)
         if spare is not None and (spare.entry.role >= 0 or spare.failed or entry.role < 0):
-            raise DriverError(f"array {self.name}: {path} is attached already")
+            raise DriverError(f"array {self.name}: {path} is already attached")
         self._check_role(entry)
         wanted = replace(entry, state=MemberState.RECOVERING) if entry.role >= 0 else entry
         if spare is None:
@@ -246,7 +246,7 @@ class KernelMembers(KernelHolds):
         same = [m for m in self.members.values() if m.entry.role == entry.role >= 0]
         others = [m for m in same if not (m.failed or "faulty" in m.dir.flags)]
         if others and not (entry.replacement and [m.good for m in others] == [True]):
-            raise DriverError(f"array {self.name}: role {entry.role} is {others[0].path}'s")
+            raise DriverError(f"array {self.name}: role {entry.role} belongs to {others[0].path}")
 
     def give_role(self, member: Attached, valid_sectors: int | None) -> None:
         """Written from here on, read below `valid_sectors` (None: it is copied whole).
@@ -275,7 +275,7 @@ class KernelMembers(KernelHolds):
                 what = "failed" if member.failed else "a spare"
                 raise DriverError(f"array {self.name}: {member.path} is {what}, not recovered")
         names = " ".join(member.device for member in members)
-        self.once_released(f"take in {names}", partial(self._take_in, members))
+        self.once_released(f"activate {names}", partial(self._take_in, members))
 
     def _take_in(self, recovered: Iterable[Attached]) -> None:
         members = [m for m in recovered if m in self.members.values() and not m.failed]
@@ -310,11 +310,13 @@ class KernelMembers(KernelHolds):
         """raid1_reshape of drivers/md/raid1.c: members close ranks. Where nobody has written yet it
         asks for a write-pending to be answered, and waits for that (md_allow_write of md.c)."""
         if self.state.level != 1:
-            raise DriverError(f"array {self.name}: the number of a raid10's roles stays")
+            raise DriverError(f"array {self.name}: cannot change the number of devices of a raid10")
         held = [m for m in self.members.values() if m.dir.slot >= 0]
         if self.syncing or len(held) > raid_disks:
-            why = "a sync is under way" if self.syncing else f"{len(held)} members have a role"
-            raise DriverError(f"array {self.name}: not {raid_disks} roles: {why}")
+            why = "a sync is running" if self.syncing else f"{len(held)} members have a role"
+            raise DriverError(
+                f"array {self.name}: cannot change to {raid_disks} raid devices: {why}"
+            )
         with self.whole_held():
             self._aside(partial(self.dir.write, "raid_disks", raid_disks), self.answer_nobody)
         self.was_degraded = True
@@ -365,14 +367,14 @@ class KernelMembers(KernelHolds):
         small = [m for m in self.members.values() if m.entry.data_size_sectors < size_sectors]
         why = ""
         if self.syncing:
-            why = "a sync is under way"
+            why = "a sync is running"
         elif small:
             why = f"{small[0].path} has {small[0].entry.data_size_sectors}"
         elif self.slot is not None and not self.slot.reaches(size_sectors):
-            why = "its bitmap slot does not reach that far"
+            why = "its bitmap slot does not cover that size"
         if why:
             raise DriverError(
-                f"array {self.name}: not {size_sectors} sectors of each member: {why}"
+                f"array {self.name}: cannot use {size_sectors} sectors of each member: {why}"
             )
 
     def change_role(self, members: Iterable[Attached], valid_sectors: int | None) -> None:
@@ -438,7 +440,7 @@ class KernelMembers(KernelHolds):
         """Stock `mdadm -I` adds a former member, without a data offset: md would write over its
         superblock (md_add_new_disk of drivers/md/md.c). Or a daemon was killed as it attached it.
         """
-        log.warning("array %s: %s is none of its members: taken out", self.name, place.name)
+        log.warning("array %s: removed %s, which is not a member", self.name, place.name)
         with self.drained():
             if "faulty" not in place.flags:  # else `remove` would give it a role first
                 place.write("state", "faulty")
@@ -454,7 +456,7 @@ class KernelMembers(KernelHolds):
                 self.start_action("recover")
                 self.until(
                     lambda: all("in_sync" in m.dir.flags for m in members),
-                    "md did not take a recovered member in",
+                    "md did not activate a recovered member",
                 )
                 self.note_copies_all(False)
             finally:
@@ -467,5 +469,5 @@ def _device_number(path: str) -> tuple[int, int]:
     except OSError as error:
         raise DriverError(f"{path} cannot be used: {error.strerror}") from None
     if not stat.S_ISBLK(status.st_mode):
-        raise DriverError(f"{path} is no block device; the kernel's md takes nothing else")
+        raise DriverError(f"{path} is not a block device, which the kernel driver requires")
     return os.major(status.st_rdev), os.minor(status.st_rdev)

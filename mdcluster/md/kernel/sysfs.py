@@ -29,14 +29,14 @@ _UNREACHABLE: Final = frozenset(
 """States of SCSI disks (drivers/scsi/scsi_sysfs.c) and of controllers (drivers/nvme/host)."""
 
 _ADVICE: Final = {
-    errno.EBUSY: "it is in use, or an operation is under way",
-    errno.EINVAL: "this kernel does not take that value now",
-    errno.ENOENT: "it is not there: the array was stopped, or this kernel's md lacks it",
+    errno.EBUSY: "it is in use, or an operation is in progress",
+    errno.EINVAL: "the kernel rejected the value",
+    errno.ENOENT: "it does not exist: the array was stopped, or this kernel's md lacks it",
     errno.EACCES: "run as root",
     errno.EPERM: "run as root",
-    errno.ENODEV: "the array is going away",
-    errno.EEXIST: "it exists already",
-    errno.ENOSPC: "there is no room for it",
+    errno.ENODEV: "the array is being stopped",
+    errno.EEXIST: "it already exists",
+    errno.ENOSPC: "no space left",
 }
 
 

@@ -117,12 +117,12 @@ class Watch:
         if member.failed or member.changes != changes:  # what was seen may be our own doing
             return "", Doubt.NONE
         if errors:
-            text = f"{errors} read error(s), which the kernel has answered by rewriting the blocks"
+            text = f"{errors} read error(s); the kernel has rewritten the blocks"
             return text, Doubt.REWRITTEN
         if status.faulty:
             return "the kernel has set it faulty", Doubt.MISSED
         if status.blocked or status.unacknowledged_errors:
-            return "a write failed, and is held", Doubt.NONE
+            return "a write failed and is blocked", Doubt.NONE
         if gone:  # md learns of it by the next access, and a spare has none
             return "the device is gone", Doubt.NONE
         return "", Doubt.NONE

@@ -202,7 +202,7 @@ async def test_what_this_node_alone_has_stored_is_not_said_to_be_done() -> None:
 
     waits = asyncio.create_task(handler.handle(request, ReplySink(1, hear)))
     await heard.wait()
-    assert "a writer has to tell" in replies[0].text and not core.asked
+    assert "a writer must confirm" in replies[0].text and not core.asked
     now[0] = view  # another one was committed in its place
     observe.tell("changed", {})
     await waits
@@ -235,9 +235,9 @@ async def test_another_change_under_a_used_id_is_not_said_to_be_done() -> None:
     sink = ReplySink(1, lambda reply: None)
     await handler.handle(request_of(1, Verb.GROW, grow_args()), sink)
     for verb in (Verb.PAUSE, Verb.RESUME):
-        with pytest.raises(RequestError, match="that of another change"):
+        with pytest.raises(RequestError, match="was used for another change"):
             await handler.handle(request_of(1, verb, StillArgs("p", "data")), sink)
-    with pytest.raises(ProtocolError, match="expected an id"):
+    with pytest.raises(ProtocolError, match="expected a unique id"):
         await handler.handle(request_of(1, Verb.PAUSE, StillArgs("", "data")), sink)
 
 
@@ -262,7 +262,7 @@ FORMER_LIFE = Wait(kit.ARRAY, Cause.FENCING, "n1: no fence provider confirms it"
 @pytest.mark.parametrize(
     ("facts", "why"),
     [
-        ({}, "n1 is alive: it answers"),
+        ({}, "n1 is alive and responding"),
         ({"waiting": (FORMER_LIFE,)}, ""),
         ({"suspects": frozenset(kit.NODES[1:])}, ""),
         ({"role": "voter", "writer": None}, "there is no writer"),

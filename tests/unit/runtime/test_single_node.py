@@ -201,7 +201,7 @@ async def test_a_started_array_writes_after_its_release(alone: Alone) -> None:
 
 async def test_a_change_of_an_array_by_the_name_of_the_cluster_is_refused(alone: Alone) -> None:
     change = BeginSync(ArrayId(CLUSTER_KEY), SyncKind.CHECK)
-    assert await alone.ask(change) == ("refused", "cluster is no array")
+    assert await alone.ask(change) == ("refused", "cluster is not an array")
 
 
 async def test_failing_a_good_member_by_command_lets_writes_go_on(alone: Alone) -> None:

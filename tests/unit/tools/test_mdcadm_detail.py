@@ -283,7 +283,7 @@ c     unknown  silent   -                    -        -
 
 Waiting
   data: c has not applied the change
-      for 1.5 s; by c; ends when it has applied it, or is fenced
+      for 1.5 s; waiting on c; ends when it has applied it, or is fenced
 """
 
 
@@ -335,10 +335,11 @@ def test_why_two_nodes_do_not_talk_is_told_once() -> None:
 
 
 def test_a_node_that_is_not_the_writer_says_who_knows_more() -> None:
-    assert cluster.why_text(WhyData((), "a", "a")) == "nothing waits\n"
-    assert cluster.why_text(WhyData((), "a", "")) == "nothing waits\n"
+    assert cluster.why_text(WhyData((), "a", "a")) == "nothing is blocked\n"
+    assert cluster.why_text(WhyData((), "a", "")) == "nothing is blocked\n"
     assert cluster.why_text(WhyData((), "a", "b")) == (
-        "nothing waits\nas a sees it; of changes and passes the writer knows: b\n"
+        "nothing is blocked\nthis is node a's view; for pending changes and syncs, run --why on "
+        "the writer, b\n"
     )
 
 

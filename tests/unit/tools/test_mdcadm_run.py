@@ -209,8 +209,8 @@ def test_usage_errors_exit_2(run: Run) -> None:
             "data: 1022.00MiB raid1 2 devices, 1 spare. Use mdcadm --detail for more detail.\n",
             "",
         ),
-        ("--why", 0, "nothing waits\n", ""),
-        ("--why old", 0, "nothing waits\n", ""),
+        ("--why", 0, "nothing is blocked\n", ""),
+        ("--why old", 0, "nothing is blocked\n", ""),
     ],
 )
 def test_changes_and_their_messages(
