@@ -68,7 +68,7 @@ async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
         cluster.clusterips.write_text(both.replace(f" {old.name}\n", f" {old.name} spectator\n"))
         for daemon in cluster.living:
             daemon.signal(signal.SIGHUP)
-        old.until_line(lambda line: "is a spectator there" in line.get("text", ""), "a restart")
+        old.until_line(lambda line: "is now a spectator" in line.get("text", ""), "a restart")
         assert old.stop() == 0
         old.start()
         new = cluster.writer(not_=old.name)

@@ -138,14 +138,14 @@ class KernelDriver:
             notes = read_notes(self._notes_dir / f"{place.name}.json")
             if notes is None:
                 raise DriverError(
-                    f"the kernel runs {place.name} as an array of mdcluster, but which one was not"
-                    f" noted in {self._notes_dir}: stop it (mdadm --stop /dev/{place.name})"
+                    f"the kernel runs cluster array {place.name}, but {self._notes_dir} has no "
+                    f"record of it; stop it (mdadm --stop /dev/{place.name})"
                 )
             state = known.get(notes.array)
             if state is None:
                 log.error(
-                    "the kernel runs %s as an array of mdcluster, of which this node knows nothing:"
-                    " stop it (mdadm --stop /dev/%s), or give the node its state directory back",
+                    "the kernel runs cluster array %s, which this node has no record of; stop it "
+                    "(mdadm --stop /dev/%s), or restore the state directory",
                     place.name,
                     place.name,
                 )
@@ -173,8 +173,8 @@ class KernelDriver:
             if not target.has_reason_to_wait:
                 raise
             log.warning(
-                "array %s: taken over, but md is still at what a disk does not answer, or has"
-                " refused: nothing is changed before that is over",
+                "array %s: taken over, but md is waiting for an unresponsive or failed disk; "
+                "changes are delayed until that I/O ends",
                 target.name,
             )
 
@@ -262,7 +262,7 @@ class KernelDriver:
         target = running.array
         if not force and target.held_by_failure():
             raise ArrayBusyError(
-                f"array {target.name}: the failure of a member is not committed and released yet"
+                f"array {target.name}: a member failure has not been applied on every node yet"
             )
         if running.sync is not None:
             await self.stop_sync(array)
@@ -278,7 +278,10 @@ class KernelDriver:
                 if not force:
                     raise
                 if again_s == STOP_AGAIN_S:
-                    log.warning("%s; its writes are held, it is stopped once it is closed", error)
+                    log.warning(
+                        "%s; its writes are suspended, and it will be stopped once it is closed",
+                        error,
+                    )
                 await asyncio.sleep(again_s)  # the kernel logs each attempt
                 again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
         running.watch.stop()
@@ -375,7 +378,7 @@ class KernelDriver:
         """An array that does not run yet takes it when it starts."""
         if target.read_only or not target.dir.exists() or target.dir.state == "inactive":
             return
-        key = f"holds of {target.dir.name}"
+        key = f"suspended range of {target.dir.name}"
         try:
             await self._workers.run(
                 key,
@@ -388,7 +391,7 @@ class KernelDriver:
                 raise DriverError(f"array {target.name}: failure pending: {why}") from None
             if not await self._comes_back(key):
                 raise HungError(
-                    f"array {target.name}: md does not come back from moving a hold: {error}"
+                    f"array {target.name}: md hung while moving a suspended range: {error}"
                 ) from None
             await self._suspend(target)
 
@@ -410,7 +413,7 @@ class KernelDriver:
             try:
                 await self._suspend(target)
             except DriverError as error:
-                log.error("array %s: hold all writes: %s", target.name, error)
+                log.error("array %s: cannot suspend all writes: %s", target.name, error)
 
         task = asyncio.create_task(again())
         self._tasks.add(task)
@@ -455,7 +458,7 @@ class KernelDriver:
         if running.sync is not None:
             raise DriverError(f"array {target.name}: a {running.sync.kind} was already started")
         if not 0 <= position_sectors <= target.geometry.size_sectors:
-            raise DriverError(f"array {target.name}: no sync position {position_sectors}")
+            raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
         sync = KernelSync(target, kind, position_sectors, self._gate_check)
         await self._run(target, sync.start)
         running.sync = sync
@@ -482,7 +485,7 @@ class KernelDriver:
             await self._run(target, sync.stop)
         except AccessLateError as error:
             if not await self._comes_back(target.dir.name):
-                text = f"array {target.name}: md does not come back from stopping a sync: {error}"
+                text = f"array {target.name}: md hung while stopping a sync: {error}"
                 raise HungError(text) from None
             await self._run(target, sync.stop)
 

@@ -93,8 +93,8 @@ class KernelSync:
         here = self._goes_astray()
         if self._passes_dirty(by_md=not here):
             raise DriverError(
-                f"array {array.name}: the bitmap marks what lies below the position"
-                f" {self.position_sectors} of the {self.kind}"
+                f"array {array.name}: the bitmap has dirty chunks below position "
+                f"{self.position_sectors} of the {self.kind}"
             )
         array.syncing = True
         if here:
@@ -137,14 +137,14 @@ class KernelSync:
             self._array.retry(partial(put, "sync_min", at))
         with self._array.whole_held():  # or md waits for accesses before it says that it began
             self._array.start_action(_ACTIONS[self.kind])
-            self._array.until(self._has_begun, f"md did not begin the {self.kind}")
+            self._array.until(self._has_begun, f"md did not start the {self.kind}")
 
     def _forget_recovery(self) -> None:
         """A member that fails leaves md with one to do, though there is nobody to recover. Since
         Linux 6.11 it would go through that instead of the check (md.c: md_error, md_do_sync)."""
         self._array.dir.write("sync_action", "idle")
         self._array.until(
-            lambda: self._array.dir.read("sync_action") == "idle", "md does not come to rest"
+            lambda: self._array.dir.read("sync_action") == "idle", "md did not become idle"
         )
 
     def _has_begun(self) -> bool:
@@ -203,7 +203,9 @@ class KernelSync:
     def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
         slot = self._array.slot
         if self._in_role() != self._here:
-            raise DriverError(f"array {self._array.name}: a member came or went in the {self.kind}")
+            raise DriverError(
+                f"array {self._array.name}: the members changed during the {self.kind}"
+            )
         extents = [(self._at_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
             extents = list(slot.needed_in(*extents[0]))
@@ -277,7 +279,7 @@ class KernelSync:
             complete = True
         if not complete:
             self._finished = False
-            raise DriverError(f"array {array.name}: md has ended the {self.kind} before its end")
+            raise DriverError(f"array {array.name}: md ended the {self.kind} early")
         if self.kind in _BY_BITMAP:
             array.note_resynced()
         elif self.kind is SyncKind.RECOVER:
@@ -335,8 +337,8 @@ class KernelSync:
     def _refuse_if_pending(self) -> None:
         if why := self._array.held_by_failure():
             raise DriverError(
-                f"array {self._array.name}: failure pending: nothing is copied until the failed"
-                f" member was committed faulty and the array released ({why})"
+                f"array {self._array.name}: failure pending: copying resumes once every node has "
+                f"set the failed member faulty ({why})"
             )
 
     def _flush(self) -> None:

@@ -526,7 +526,7 @@ def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
 ) -> None:
     """It would copy all (raid1.c, fullsync) from 0 on, and the others hold what is marked."""
     bits.array.members[device(2)].failed = True
-    with pytest.raises(DriverError, match="marks what lies below"):
+    with pytest.raises(DriverError, match="has dirty chunks below"):
         bits.sync()
     assert "sync_action" not in dict(md.written)
 

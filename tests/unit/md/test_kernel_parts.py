@@ -374,7 +374,7 @@ async def test_an_md_that_does_not_come_back_from_stopping_a_sync_hangs(
     back = threading.Event()
     sync = cast(KernelSync, SimpleNamespace(stop=back.wait))
     driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None), sync)
-    with pytest.raises(HungError, match="does not come back from stopping"):
+    with pytest.raises(HungError, match="hung while stopping"):
         await driver.stop_sync(ARRAY)
     back.set()
     await driver.stop_sync(ARRAY)
