@@ -12,11 +12,11 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from mdcluster.core.model import SyncKind
+from mdcluster.core.model import BitmapMode, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.driver import MODULES
@@ -184,11 +184,16 @@ def _bench(*, breakable: bool) -> Iterator[Bench]:
 
 
 def start(
-    disks: TrialDisks, folder: Path, *, level: int = 1, size: int = SIZE_SECTORS
+    disks: TrialDisks,
+    folder: Path,
+    *,
+    level: int = 1,
+    size: int = SIZE_SECTORS,
+    bitmap: BitmapMode = BitmapMode.INTERNAL,
 ) -> KernelArray:
     """An array over all these disks, active, with its first write done."""
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
-    array = KernelArray(state, read_only=False, notes_dir=folder / "notes")
+    array = KernelArray(replace(state, bitmap=bitmap), read_only=False, notes_dir=folder / "notes")
     array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_SECTORS)
     array.run()
     array.activate()

@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
+from mdcluster.core.model import ArrayState, BitmapMode, DeviceId, MemberState, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.selftest_bench import BLOCK, write
 from mdcluster.md.kernel.state import kernel_version
 from mdcluster.workers import AccessLateError
+from tests.unit.md.port_no_bitmap import NoBitmapSuite, no_bitmap
 from tests.unit.md.port_suite import (
     ARRAY,
     PATIENCE_S,
@@ -143,7 +144,7 @@ def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
     sh("dmsetup", "remove", "--retry", Path(MULTIPATH).name)
 
 
-class TestKernel(PortSuite, WalkSuite):
+class TestKernel(PortSuite, WalkSuite, NoBitmapSuite):
     """All of the port, and what only arrays with a device have."""
 
     async def test_who_only_looks_at_it_does_not_keep_it_from_being_stopped(
@@ -395,6 +396,47 @@ class TestKernel(PortSuite, WalkSuite):
         status = lab.driver.status(ARRAY)
         assert status.raid_disks == 2
         assert (status.size_sectors, status.shown_sectors) == (SIZE_SECTORS, SIZE_SECTORS)
+
+    async def test_no_bitmap_is_found_by_a_new_daemon(self, lab):
+        """The daemon may die before or after it has added the bitmap."""
+        pending = replace(array(), bitmap=BitmapMode.PENDING)
+        await lab.start(no_bitmap())
+        await taken_over(lab, pending, "md_data")
+        assert not lab.driver.status(ARRAY).bitmap
+        await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0])
+        await taken_over(lab, pending, "md_data")
+        await lab.driver.set_bits(ARRAY, 0, 8)
+        assert lab.slot_of(member(0).device)[0] & 1
+
+    async def test_openers_are_found_without_a_stop(self, lab):
+        await lab.start(array())
+        path = lab.driver.device_path(ARRAY)
+        assert await lab.driver.why_in_use(ARRAY) == ""
+        claim = os.open(path, os.O_RDONLY | os.O_EXCL)
+        why = await lab.driver.why_in_use(ARRAY)
+        os.close(claim)
+        assert "claimed" in why
+        loop = sh("losetup", "--find", "--show", path)
+        why = await lab.driver.why_in_use(ARRAY)
+        sh("losetup", "--detach", loop)
+        assert Path(loop).name in why
+
+    @pytest.mark.parametrize("by_md", [False, True])
+    async def test_a_sync_stops_between_fail_and_unblock(self, lab, by_md):
+        """The writer stops its sync there, and no `hasten` comes any more."""
+        driver, broken = lab.driver, member(3).device
+        await lab.start(array(level=10, disks=4))
+        await driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+        writes = await failing_as_it_copies(lab, 3)
+        await lab.failure_of(broken)
+        if by_md:
+            sh("sh", "-c", "echo faulty > /sys/block/md_data/md/rd3/state")
+        await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
+        await driver.stop_sync(ARRAY)
+        await driver.unblock(ARRAY, broken)
+        await driver.activate(ARRAY)
+        await asyncio.gather(*writes)
+        assert await lab.read(CHUNK_BYTES, 8 * BLOCK) == 8 * DATA
 
     async def test_an_array_called_0_is_md0(self, lab: KernelLab) -> None:
         await lab.start(CALLED_0)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.model import BitmapMode
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.holds import READ_ERRORS_MAX
 from mdcluster.md.kernel.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
@@ -47,7 +48,7 @@ SOON_MS = 200  # all the writes are on their way before the first one fails
 NO_META = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, writes_ms=SOON_MS)
 NO_DATA = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, writes_ms=SOON_MS)
 NOTHING = Fault(0, END, writes_fail=True, writes_ms=SOON_MS)
-Make = Callable[[int], Bench]
+Make = Callable[..., Bench]
 
 
 @pytest.fixture(scope="module")
@@ -69,9 +70,9 @@ def make(disks: TrialDisks, tmp_path: Path) -> Iterator[Make]:
         for number in range(disks.count):
             disks.put(number, 0, bytes(END * SECTOR))
 
-    def one(level: int) -> Bench:
+    def one(level: int, bitmap: BitmapMode = BitmapMode.INTERNAL) -> Bench:
         clear()
-        running.append(start(disks, tmp_path, level=level, size=SIZE_SECTORS))
+        running.append(start(disks, tmp_path, level=level, size=SIZE_SECTORS, bitmap=bitmap))
         return Bench(disks, running[0])
 
     yield one
@@ -231,6 +232,34 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
     told(f"raid{level}: {early} of 6 acknowledged with their bit on no member")
     # On every kernel, the write that flushes the bitmap page waits for it.
     assert max(early) <= (0 if kernel_version() < (6, 5) else 5)
+
+
+@LEVELS
+def test_no_bitmap_closes_limit_1(make, level):
+    """The faults that let first writes through with a bitmap."""
+    for fault in (NO_META, *[NOTHING] * ROUNDS):
+        bench = make(level, BitmapMode.NONE)
+        bench.disks.set(1, fault)
+        writes = bench.writes(FRESH, b"x")
+        if fault is NO_META:
+            assert writes.join(60) and len(writes.acknowledged) == WRITES
+            assert not bench.second.dir.flags & {"faulty", "blocked"}
+        else:
+            time.sleep(LOOK_S)
+            assert not writes.acknowledged and "faulty" not in bench.second.dir.flags
+
+
+@LEVELS
+def test_no_bitmap_closes_limit_2(make, level):
+    """No page is written that a write could overtake: the members get the data and nothing else."""
+    bench = make(level, BitmapMode.NONE)
+    for number in (0, 1):
+        bench.disks.set(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
+    before = [writes_of(bench, number)[1] for number in (0, 1)]
+    assert bench.writes(FRESH, b"x").join(60)
+    for number in (0, 1):
+        assert writes_of(bench, number)[1] - before[number] == WRITES * BLOCK // SECTOR
+        assert not any(bench.disks.get(number, 0, DATA_OFFSET_SECTORS * SECTOR))
 
 
 # --- reads that fail ----------------------------------------------------------------------------
