@@ -85,6 +85,7 @@ class Election:
         # the writer's lease
         self._rounds: dict[int, int] = {}  # round -> send time
         self._acked_ms: dict[NodeId, int] = {}  # node -> send time of its last acked round
+        self._quorum_sent: tuple[ClusterState, int] | None = None  # cached until the next ack
         self.round = 0
         self.ready = False
         self.handing_over: NodeId | None = None
@@ -388,6 +389,7 @@ class Election:
         self.round = 0
         self._rounds = {}
         self._acked_ms = {}
+        self._quorum_sent = None
         self.lease_floor_ms = 0
         self._opened_until_ms = 0
         self._env.timers.cancel((TIMER,))
@@ -412,6 +414,7 @@ class Election:
         if not self.is_writer or sent_ms is None:
             return
         self._acked_ms[node] = max(sent_ms, self._acked_ms.get(node, sent_ms))
+        self._quorum_sent = None
         self._refresh_lease()
 
     @property
@@ -427,6 +430,8 @@ class Election:
     def _quorum_sent_ms(self) -> int | None:
         """Send time of the latest round that a quorum has acknowledged (this node: now)."""
         cluster, names = self._ledger.cluster, self._env.names
+        if self._quorum_sent is not None and self._quorum_sent[0] is cluster:
+            return self._quorum_sent[1]
         nodes = {self._env.me.node}
         if is_quorum(cluster, nodes, names):
             return self._env.now_ms
@@ -434,6 +439,7 @@ class Election:
         for node, at_ms in sorted(self._acked_ms.items(), key=lambda item: -item[1]):
             nodes.add(node)
             if (cluster.witness or 2 * len(nodes) > bound) and is_quorum(cluster, nodes, names):
+                self._quorum_sent = (cluster, at_ms) if cluster.uuid else None
                 return at_ms
         return None
 

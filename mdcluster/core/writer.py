@@ -83,9 +83,10 @@ class Writer:
         self._node.asks.new_writer()
         self.tend()
 
-    def tend(self) -> None:
+    def tend(self, key: str = CLUSTER_KEY) -> None:
+        """key: the only array that has changed, if that is known."""
         if self._node.election.is_writer and self._node.election.ready:
-            self._node.keeper.tend(self._node.lines, self._node.lines_digest)
+            self._node.keeper.tend(self._node.lines, self._node.lines_digest, key)
             self.upgrade.tend()
             self._node.witness_setup.tend()
 
@@ -172,7 +173,7 @@ class Writer:
     def on_everywhere(self, entry: Entry) -> None:
         if isinstance(entry.state, ArrayState):
             self._node.keeper.everywhere(entry.state)
-        self.tend()
+        self.tend(entry.key)
 
     def note_missing(
         self, array: str, life: Life, missing: dict[DeviceId, str], problem: str

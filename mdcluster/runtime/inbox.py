@@ -18,18 +18,16 @@ SLICE_S = 0.005
 QUEUE_MAX = 16_384
 QUEUE_MAX_BYTES = 64 << 20
 
-# An encoded message begins with a one-byte array header and its class name.
-_URGENT_TAGS = tuple(
-    msgpack.packb(kind.__name__)
-    for kind in (
-        messages.Beat,
-        messages.BeatAck,
-        messages.PreVote,
-        messages.PreVoteReply,
-        messages.RequestVote,
-        messages.Vote,
-    )
+URGENT = (
+    messages.Beat,
+    messages.BeatAck,
+    messages.PreVote,
+    messages.PreVoteReply,
+    messages.RequestVote,
+    messages.Vote,
 )
+# An encoded message begins with a one-byte array header and its class name.
+_URGENT_TAGS = tuple(msgpack.packb(kind.__name__) for kind in URGENT)
 
 
 class Inbox:

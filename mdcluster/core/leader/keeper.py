@@ -147,12 +147,12 @@ class Keeper:
 
     # --- every now and then ---------------------------------------------------------------
 
-    def tend(self, lines: tuple[Line, ...], file_digest: str) -> None:
-        """Look at everything once and propose what is due. Cheap when nothing is."""
+    def tend(self, lines: tuple[Line, ...], file_digest: str, key: str = CLUSTER_KEY) -> None:
+        """Propose what is due for the voters, and for one array or (CLUSTER_KEY) all."""
         able = self._candidates()
         for track in list(self._commits.tracks.values()):
             state = track.committed.state if track.committed else None
-            if isinstance(state, ArrayState):
+            if key in (CLUSTER_KEY, track.key) and isinstance(state, ArrayState):
                 self._tend_array(track, state, able)
         self._tend_voters(lines, file_digest)
 
