@@ -43,7 +43,7 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         assert (code, err) == (0, "")
         assert "new array r: raid1, 2 raid devices" in out
         for name in ("a", "b", "c"):
-            assert f"then : {name}: md: assemble and run r of 2 member(s)" in out
+            assert f"then : {name}: md: assemble and run r from 2 member(s)" in out
         assert not any(image.read_bytes().strip(b"\0") for image in images)
 
         cluster.create("r", images)

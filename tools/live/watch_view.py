@@ -35,7 +35,7 @@ WIDTH_MAX: Final = 8192
 PROBLEM_LINES_MAX: Final = 3
 BAR: Final = 20
 LASTING_MS: Final = 1000
-_HINT: Final = "q ends"
+_HINT: Final = "q:quit"
 _LEFT_OUT: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )

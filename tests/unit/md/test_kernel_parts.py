@@ -102,7 +102,7 @@ async def test_a_running_array_that_nobody_can_name_lets_no_daemon_go_on(tmp_pat
     """Taken for one that does not run, its life in it would be ended while it writes."""
     a_running_array(tmp_path, "active")
     driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
-    with pytest.raises(DriverError, match=r"md_data .*mdadm --stop"):
+    with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
         await driver.inherit(())
 
 

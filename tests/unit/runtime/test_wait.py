@@ -135,7 +135,7 @@ async def test_without_a_writer_nobody_knows_that_nothing_is_due(scenario: Scena
     wait = Asking(cluster, "c", Verb.WAIT, ArrayArgs("r0"))
     await wait.go_on(2 * ELECTED_MS)
     assert not wait.task.done()
-    assert {reply.text.split(":")[0] for reply in wait.replies} == {"waits for a writer"}
+    assert {reply.text.split(":")[0] for reply in wait.replies} == {"waiting for a writer"}
     cluster.do_start("b")
     cluster.do_fence_confirms("a")
     cluster.do_fence_confirms("b")

@@ -62,7 +62,7 @@ def shown(scene: Scene, width: int, height: int) -> str:
 # --- what fits -----------------------------------------------------------------------------------
 
 WIDE = """\
-blue at 22:13, seen from a: writer b, term 3, 2 of 3 voters, 2 needed                         q ends
+blue at 22:13, seen from a: writer b, term 3, 2 of 3 voters, 2 needed                         q:quit
 Nodes: 2 of 3 alive
   b            writer    suspect links 1 of 2 up, 10.1.0.1:7600-10.1.0.2:7600 DOWN
   c            unknown   silent
@@ -77,7 +77,7 @@ Arrays: 3
     my disk.img[0] in sync
 Waiting: 1
   data: c has not applied the change
-      for 1.0 s; by c; ends when it has applied it, or is fenced
+      for 1.0 s; waiting on c; ends when it has applied it, or is fenced
 Events, newest first
   22:13:05 b node_down c
   22:10:00 a writer_changed b: term=3"""
@@ -92,12 +92,12 @@ Arrays: 3
   ... 2 more
 Waiting: 1
   data: c has not applied the change
-      for 1.0 s; by c; ends when it has"""
+      for 1.0 s; waiting on c; ends when"""
 
 
 def test_a_wide_window_has_room_for_all() -> None:
     assert shown(SCENE, 100, 40) == WIDE
-    lines = WIDE.replace("                    q ends", "").splitlines()
+    lines = WIDE.replace("                    q:quit", "").splitlines()
     assert snapshot(SCENE).splitlines() == [line.rstrip() for line in lines]
 
 
