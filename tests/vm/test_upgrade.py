@@ -1,0 +1,101 @@
+"""A rolling upgrade from the previous release under a mounted kernel array."""
+
+import shlex
+
+import pytest
+
+from mdcluster.control.verbs import NodeArgs, Verb
+from mdcluster.core.features import LEVEL
+from tests import released
+from tests.blocks import spread
+from tests.cluster.images import fill_with_noise
+from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.load import Load
+from tests.vm.lab import Disk, Mood
+
+LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 5))}
+SLOW = "[resync]\nspeed_max_kib = 32\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
+# The previous release's defaults are too short for emulated guests.
+TIMING = {
+    "heartbeat_ms": 700,
+    "lease_ms": 4500,
+    "election_min_ms": 4600,
+    "election_max_ms": 5600,
+    "suspect_ms": 3000,
+    "io_lease_ms": 5500,
+    "evict_ms": 60000,
+    **{f"{name}_deadline_ms": 70000 for name in ("apply", "prepare", "probe", "hold")},
+}
+FILES = """
+n=0; while [ ! -e /run/enough ]; do
+  n=$((n + 1)); seq $n 500 | dd of=/mnt/$n conv=fsync status=none || exit 1
+  echo $n >/run/files; sleep 5
+done
+"""
+VERIFY = """
+umount /mnt && e2fsck -fn /dev/md/files && mount /dev/md/files /mnt && test -s /run/files &&
+for n in $(seq $(cat /run/files)); do seq $n 500 | cmp - /mnt/$n || exit 1; done
+"""
+
+
+@pytest.mark.kernel("6.12")
+def test_rolling_upgrade_under_a_mounted_array(lab):
+    cluster, first = VmCluster(lab, SLOW), lab["node1"]
+    old = {guest.name: released.install(guest.machine.folder / "old") for guest in lab.guests}
+
+    lab.fence.mood = Mood.FAILS  # a guest that is fenced by mistake keeps its log
+
+    def start(name, python):
+        cluster.command = [*python, "-m", "mdcluster.daemon.main"]
+        cluster.start(name)
+
+    def old_mdcadm(words):
+        command = f"{shlex.join(old['node1'])} -m mdcluster.tools.mdcadm {words}"
+        return first.run(command, timeout_s=LIMIT_S, cwd="/dev/mapper").out
+
+    def install(name, python, writer):
+        cluster.client(writer).call(Verb.TRANSFER, NodeArgs(cluster.proposal(), writer))
+        assert cluster.stop(name) == 0
+        start(name, python)
+        took_s = cluster.until(lambda: cluster.ended(name) or cluster.status(name), "it starts")
+        print(f"{name} started in {took_s:.0f} s")
+        assert not cluster.ended(name), cluster.logs()
+        for array in ("files", "data"):
+            cluster.until_running(array, *old)
+        load.progress()
+
+    for guest in lab.guests:
+        cluster.configure(guest, timing=TIMING)
+        start(guest.name, old[guest.name])
+    assert cluster.status(cluster.writer()).version == released.VERSION
+    legs = [cluster.image("d1"), cluster.image("d2")]
+    for leg in legs:
+        fill_with_noise(leg, 1)
+    old_mdcadm("-CR /dev/md/files -l1 -n2 d3 missing")
+    old_mdcadm("-CR /dev/md/data -l10 -n2 --chunk=64 d1 d2")
+    cluster.until_running("data", *old)
+    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=LIMIT_S)
+    files = first.spawn("files", ["sh", "-c", FILES])
+    blocks = spread(150, cluster.detail().array_sectors // 8, 3, seed=1)
+    with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
+        load.progress()
+        install("node1", ["python"], writer="node3")
+        install("node1", old["node1"], writer="node1")
+        install("node1", ["python"], writer="node1")
+        install("node2", ["python"], writer="node1")
+        install("node3", ["python"], writer="node3")
+        cluster.until(lambda: cluster.status("node1").feature_level == LEVEL, "the level rises")
+        assert cluster.detail().sync is not None
+        assert "degraded" in old_mdcadm("--detail /dev/md/files")
+        lab.each(
+            lambda guest: guest.write_text(
+                "/etc/mdcluster.toml", guest.read_text("/etc/mdcluster.toml").replace(SLOW, "")
+            )
+        )
+        lab.each(lambda guest: guest.run("mdcadm --reload", timeout_s=LIMIT_S))
+        cluster.until_in_sync()
+    assert load.verify(legs)
+    first.run("touch /run/enough")
+    assert files.wait(LIMIT_S) == 0
+    first.run(VERIFY, timeout_s=LIMIT_S)
+    assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
