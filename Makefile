@@ -98,7 +98,7 @@ fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire
 
 tools: ## the tools that tests compare with: installed if root, named if not
 	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio \
-		fence_dummy:fence-agents
+		fence_dummy:fence-agents etcd:etcd-server etcdctl:etcd-client openssl:openssl
 
 vm-tools: ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \

@@ -34,6 +34,7 @@ from mdcluster.mesh.resolve import own_address, resolve
 from mdcluster.mesh.tcp import absent_of
 from mdcluster.runtime.observe import log_to_stderr
 from mdcluster.version import VERSION
+from mdcluster.witness.backends import quorum_warnings
 
 if TYPE_CHECKING:
     from mdcluster.daemon.service import Service
@@ -163,11 +164,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: P
         watchdog_of(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
         errors.insert(0, error)  # the daemon comes to it first
-    if len(file.voters) == 2:
-        warnings.append(
-            "clusterips has two voters, so losing either one stops the cluster; add a third, "
-            "which needs no disks"
-        )
+    warnings += quorum_warnings(settings.quorum, len(file.voters))
     for text in (*doubts(settings, settings_file), *warnings):
         print(f"mdclusterd: warning: {text}", file=sys.stderr)
     codes = [_fail(error) for error in errors]

@@ -74,6 +74,7 @@ from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import StartRecord, Store
 from mdcluster.version import VERSION
+from mdcluster.witness.service import Witnesses
 from mdcluster.workers import told_of_threads
 
 log = logging.getLogger("mdcluster.daemon")
@@ -169,6 +170,7 @@ class Service:
         assert self._runtime is not None
         self._peers.change(new, line)
         self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
+        self._witnesses.configure(settings.quorum)
         self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
@@ -259,6 +261,7 @@ class Service:
         owned.push_async_callback(runtime.close)
         self._peers = peers = self._peers_of(runtime, node, store)
         runtime.attach(peers.mesh, executor)
+        self._attach_witnesses(owned, runtime, node)
         await self._open_doors(owned, runtime, node, peers, members, driver, history, journal)
         # Not before: a start that fails again and again would drive all else out of the history.
         start = store.memory.start.starts
@@ -276,6 +279,12 @@ class Service:
             me.boot_id,
         )
         return runtime, node.view
+
+    def _attach_witnesses(self, owned: AsyncExitStack, runtime: Runtime, node: Node) -> None:
+        self._witnesses = Witnesses(lambda: node.ledger.cluster, runtime.feed, runtime.broken)
+        owned.callback(self._witnesses.close)
+        runtime.access_witness = self._witnesses.start
+        self._witnesses.configure(self._settings.quorum)
 
     def _take_state(self, owned: AsyncExitStack) -> tuple[NodeId, Store, int]:
         """Who this is, what it must not forget, and the lease that its last life served under."""
@@ -566,7 +575,7 @@ def _core_lines(file: ClusterFile) -> tuple[Line, ...]:
 
 def _changed(old: Settings, new: Settings) -> list[str]:
     """The parts of the settings that differ and are read at the start only."""
-    online = ("resync", "timing", "level_2_timing")
+    online = ("resync", "quorum", "timing", "level_2_timing")
     names = [field.name for field in dataclasses.fields(Settings) if field.name not in online]
     names += [f"timing.{name}" for name in READ_AT_START]
     return [name for name in names if attrgetter(name)(old) != attrgetter(name)(new)]

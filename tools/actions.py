@@ -24,6 +24,7 @@ from mdcluster.control.verbs import (
     Args,
     ArrayArgs,
     AssembleArgs,
+    ContinueArgs,
     CreateArgs,
     EraseArgs,
     GrowArgs,
@@ -221,6 +222,8 @@ class Changer:
             self._action(step.device)
         elif step.action == "reload":
             self._reload()
+        elif step.action == "continue-without":
+            self._continue_without(step.device)
         elif step.action == "fence-ack":
             self._fence_ack(step.device)
         else:
@@ -260,6 +263,11 @@ class Changer:
         reply = self._send(Verb.RELOAD, ReloadArgs(proposal()))
         rest = f"; {reply.text}" if reply.text and not self._dry_run else "."
         self._done(Verb.RELOAD, reply._replace(text=""), f"configuration reloaded{rest}")
+
+    def _continue_without(self, node: str) -> None:
+        args = ContinueArgs(proposal(), node, self._command.has("force"))
+        text = f"continuing without {node} until it rejoins or this daemon restarts."
+        self._change(Verb.CONTINUE_WITHOUT, args, text, node=node)
 
     def _fence_ack(self, node: str) -> None:
         """The daemon says how far it can tell: one that is heard is not believed dead."""

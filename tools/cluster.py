@@ -65,6 +65,13 @@ def _head(status: ClusterStatus) -> Iterator[str]:
         f"    Quorum : {quorum.alive} of {quorum.voters} voters alive, "
         f"{quorum.needed} needed{verdict}"
     )
+    if status.continues_without:
+        yield f"             continuing without {one_line(status.continues_without)}"
+    if witness := status.witness:
+        votes = f"{witness.votes} vote{'s' * (witness.votes != 1)}"
+        state = f"{witness.kind} {witness.uuid}, {votes}" if witness.uuid else "not in use"
+        warning = f" - WARNING: {witness.warning}" if witness.warning else ""
+        yield f"   Witness : {one_line(state + warning)}"
     behind = one_line(", ".join(status.to_upgrade))
     step = f" (to raise it, upgrade and start mdclusterd on {behind})" if behind else ""
     yield f"  Features : level {status.feature_level}{step}"

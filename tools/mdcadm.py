@@ -86,6 +86,10 @@ def _one(command: Command, output: Output) -> int:
         from mdcluster.tools import examine_bitmap  # noqa: PLC0415
 
         return examine_bitmap.run(command, output)
+    if action == "init-quorum-disk":
+        from mdcluster.tools import quorum_disk  # noqa: PLC0415
+
+        return quorum_disk.run(command, output)
     if action in ("query", "examine-badblocks"):
         from mdcluster.tools import query  # noqa: PLC0415
 

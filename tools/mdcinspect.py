@@ -23,6 +23,7 @@ from mdcluster.tools.inspection import quorum as inspect_quorum
 from mdcluster.tools.inspection import verify as inspect_verify
 from mdcluster.tools.inspection import views as inspect_views
 from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.witness import add_quorum_disk, is_quorum_disk
 from mdcluster.tools.output import nobody_reads, ready_streams
 
 EXIT_FINE: Final = 0
@@ -183,12 +184,18 @@ def _look(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]
 def _look_once(
     view: View, paths: Sequence[str], known_at: Mapping[UUID, tuple[int, int]]
 ) -> tuple[Report, Mapping[UUID, tuple[int, int]]]:
-    found = scan(paths, view.rings, known_at)
-    return view.make(found), found.newest_at
+    disks = [path for path in paths if view is VIEWS["quorum-disk"] and is_quorum_disk(path)]
+    found = scan([path for path in paths if path not in disks], view.rings, known_at)
+    report = view.make(found)
+    for path in disks:
+        add_quorum_disk(report, path)
+    return report, found.newest_at
 
 
 def _print_json(view: str, report: Report, problems: Sequence[MetadataError]) -> None:
     document = {view: report.data, "problems": [problem.as_dict() for problem in problems]}
+    if report.witnesses:
+        document["witnesses"] = report.witnesses
     print(json.dumps(document, indent=2))
 
 

@@ -12,10 +12,11 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config import fencing
+from mdcluster.config import fencing, quorum
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import MISTAKES_MAX, Mistake, SettingsError, Wrong
 from mdcluster.config.fencing import Agent, Fencing
+from mdcluster.config.quorum import Quorum
 from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
 from mdcluster.files import read_bounded
@@ -108,6 +109,7 @@ class Settings:
     control: Control = field(default_factory=Control)
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
     """The same file read with the defaults of feature level 2."""
+    quorum: Quorum = field(default_factory=Quorum)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -270,6 +272,18 @@ _SECTIONS: dict[str, _Checks] = {
         "window_min_kib": _integer(*WINDOW_KIB_LIMITS),
         "window_max_kib": _integer(*WINDOW_KIB_LIMITS),
     },
+    "quorum": {
+        "disk": _absolute,
+        "etcd": quorum.endpoints,
+        "last_man_standing": _boolean,
+        "etcd_prefix": _absolute,
+        "etcd_ca_file": _absolute,
+        "etcd_cert_file": _absolute,
+        "etcd_key_file": _absolute,
+        "etcd_user": quorum.user,
+        "etcd_password_file": _absolute,
+        "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS),
+    },
     "mdstat": {"bind": _path_or_none},
     "control": {"read_group": _group},
     "log": {
@@ -322,6 +336,7 @@ class _Reader:
             driver=Driver(**values["driver"]),
             policy=Policy(**values["policy"]),
             resync=Resync(**values["resync"]),
+            quorum=Quorum(**values["quorum"]),
             mdstat=Mdstat(**values["mdstat"]),
             control=Control(**values["control"]),
             log=Log(**values["log"]),
@@ -377,6 +392,8 @@ class _Reader:
         found = fencing.mistakes(settings.fence, settings.timing, settings.driver.kind)
         for section, key, text in found:
             self._mistake(section, key, text)
+        for key, text in quorum.mistakes(settings.quorum):
+            self._mistake("quorum", key, text)
         resync = settings.resync
         if resync.window_min_kib > resync.window_max_kib:
             self._mistake(

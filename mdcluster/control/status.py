@@ -54,11 +54,24 @@ class NodeInfo(NamedTuple):
 
 
 class Quorum(NamedTuple):
-    """How many voters there are, are needed, are alive."""
+    """How many votes there are, are needed, are alive; the witness's among them."""
 
     voters: int
     needed: int
     alive: int
+
+
+class WitnessInfo(NamedTuple):
+    """``uuid`` and ``kind`` are '' until a configured witness has been committed.
+
+    usable: this node sees the writer's heartbeats on it. warning: '' while all is well.
+    """
+
+    uuid: str
+    kind: str
+    votes: int
+    usable: bool
+    warning: str
 
 
 class ClusterStatus(NamedTuple):
@@ -81,6 +94,8 @@ class ClusterStatus(NamedTuple):
     keys: bool = False  # whether new connections need a key
     refused: tuple[RefusalCount, ...] = ()
     warnings: tuple[str, ...] = ()
+    witness: WitnessInfo | None = None
+    continues_without: str = ""  # the peer of --continue-without
 
 
 class WhyData(NamedTuple):

@@ -55,6 +55,7 @@ class Verb(StrEnum):
     TRANSFER = "transfer"
     FENCE_ACK = "fence_ack"
     ADMIT = "admit"
+    CONTINUE_WITHOUT = "continue_without"
     RELOAD = "reload"
 
 
@@ -253,6 +254,14 @@ class NodeArgs(NamedTuple):
     node: str
 
 
+class ContinueArgs(NamedTuple):
+    """For continue_without. force: although some in-sync member cannot be checked."""
+
+    proposal: str
+    node: str
+    force: bool = False
+
+
 class ReloadArgs(NamedTuple):
     """Configuration is read again."""
 
@@ -273,6 +282,7 @@ ChangeArgs = (
     | ManageArgs
     | EraseArgs
     | NodeArgs
+    | ContinueArgs
     | ReloadArgs
 )
 """Of verbs that change something: a retry carries the same proposal id."""
@@ -310,6 +320,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.TRANSFER: NodeArgs,
     Verb.FENCE_ACK: NodeArgs,
     Verb.ADMIT: NodeArgs,
+    Verb.CONTINUE_WITHOUT: ContinueArgs,
     Verb.RELOAD: ReloadArgs,
 }
 

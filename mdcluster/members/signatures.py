@@ -33,6 +33,7 @@ _NAMES: Final = {
 _MAGICS: Final = (
     # Unknown to libblkid.
     ("an SBD header", 0, b"SBD_SBD_"),
+    ("an mdcluster quorum disk", 0, b"MDCLQDSK"),
     # libblkid ignores these when other fields are damaged, though they may still be repaired.
     ("an xfs file system", 0, b"XFSB"),
     ("an LVM physical volume", 512, b"LABELONE"),

@@ -26,6 +26,13 @@ class Names:
     paths: Mapping[DeviceId, str]
     voters: tuple[str, ...]
     arrays: Mapping[ArrayId, str] = field(default_factory=dict)
+    witness_votes: int = 0
+
+    @property
+    def quorum(self) -> str:
+        needed = (len(self.voters) + self.witness_votes) // 2 + 1
+        witness = f", the witness (counts as {self.witness_votes})" if self.witness_votes else ""
+        return f"{needed} of {', '.join(self.voters)}{witness}"
 
     def node(self, life: Life) -> str:
         return self.nodes.get(life.node, life.node)
@@ -42,6 +49,10 @@ class Names:
 def _configuration(before: ClusterState, after: ClusterState) -> Iterator[str]:
     if after.level != before.level:
         yield f"feature level raised to {after.level}"
+    if after.witness is not None and after.witness != before.witness:
+        yield f"witness {after.witness.id} ({after.witness.kind}), votes: {after.witness.votes}"
+    elif after.witness != before.witness:
+        yield "witness removed"
     old = dict(before.timing)
     changed = [f"{k} {old[k]} -> {v}" for k, v in after.timing if old.get(k, v) != v]
     if changed:

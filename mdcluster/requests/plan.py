@@ -95,13 +95,11 @@ def _change(change: Change, outlook: Outlook, names: Names) -> ChangePlan:
     entry = tuple(differences(before, after, names))
     if not entry:
         return ChangePlan(kind, first)
-    voters = ", ".join(names.voters)
-    least = len(names.voters) // 2 + 1
     return ChangePlan(
         kind,
         first,
         entry,
-        f"{least} of {voters} have stored the change",
+        f"{names.quorum} have stored the change",
         tuple(_nodes(outlook, names)),
         _release(change, outlook, names),
         tuple(_afterwards(change, outlook, names)),
@@ -117,7 +115,7 @@ def _hand_over(kind: str, change: HandOver, names: Names) -> ChangePlan:
         kind,
         (NodePlan(names.writer, (lets_go,)), NodePlan(target, ("starts an election",))),
         (f"writer: {names.writer} -> {target}",),
-        f"{len(names.voters) // 2 + 1} of {', '.join(names.voters)} vote for {target}",
+        f"{names.quorum} vote for {target}",
         (
             NodePlan(
                 target, ("commits the current state in its own term, then opens its write gate",)

@@ -33,8 +33,10 @@ from mdcluster.control.status import (
     NodeRole,
     Quorum,
     WhyData,
+    WitnessInfo,
 )
 from mdcluster.core.features import FIRST_LEVEL
+from mdcluster.core.ledger import votes_of
 from mdcluster.core.membership import WRITABLE
 from mdcluster.core.model import (
     ZERO,
@@ -125,7 +127,16 @@ def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
         version=version,
         feature_level=view.cluster.level,
         to_upgrade=view.to_upgrade,
+        witness=_witness(view),
+        continues_without=names_of(view).get(view.waived, "") if view.waived else "",
     )
+
+
+def _witness(view: NodeView) -> WitnessInfo | None:
+    witness, warning = view.cluster.witness, view.witness_warning
+    if witness is None:
+        return WitnessInfo("", "", 0, False, warning) if warning else None
+    return WitnessInfo(witness.id, witness.kind, witness.votes, view.witness_usable, warning)
 
 
 def _writer(view: NodeView) -> str:
@@ -146,8 +157,11 @@ def _quorum(view: NodeView) -> Quorum:
         names = names_of(view)
         up = {names.get(node) for node in there}
         return Quorum(len(voters), len(voters), sum(voter.name in up for voter in voters))
-    bound = [voter.node for voter in voters if voter.node is not None]
-    return Quorum(len(bound), len(bound) // 2 + 1, sum(node in there for node in bound))
+    votes = votes_of(view.cluster)
+    if view.cluster.witness is not None and view.witness_usable:
+        there |= {view.cluster.witness.id}
+    needed = 1 if view.waived else len(votes) // 2 + 1
+    return Quorum(len(votes), needed, sum(node in there for node in votes))
 
 
 def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:

@@ -23,6 +23,7 @@ from mdcluster.control.verbs import (
     ArrayArgs,
     AssembleArgs,
     ChangeArgs,
+    ContinueArgs,
     CreateArgs,
     EventsArgs,
     HistoryArgs,
@@ -58,6 +59,7 @@ from mdcluster.requests.build import KEYWORDS
 from mdcluster.requests.differences import Names
 from mdcluster.requests.names import find_array, find_nodes, shown, with_paths
 from mdcluster.requests.speed import Speeds
+from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
 from mdcluster.runtime.inquiry import merged
@@ -344,6 +346,8 @@ class Handler:
         try:
             if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
                 self._fence_ack(args, sink)
+            elif isinstance(args, ContinueArgs):
+                await self._continue_without(args, sink)
             elif verb is Verb.RELOAD:
                 self._reload(sink)
             else:
@@ -365,6 +369,18 @@ class Handler:
         # Only the writer knows whom it waits for; it believes this only of a node that is silent.
         unless = "" if self._view().role == views.WRITER else ", unless it still answers the writer"
         sink.done(f"{name} is declared fenced{unless}")
+
+    async def _continue_without(self, args: ContinueArgs, sink: ReplySink) -> None:
+        survivor = Survivor(self._view(), self._around.registry, args)
+        if self._view().waived != survivor.peer:
+            self._runtime.feed(await survivor.waiver())
+        while (view := self._view()).waived and not view.ready:
+            sink.waiting(self._runtime.persist_problem)
+            await self._news()
+        if not view.waived:
+            cause = f"{args.node} has connected meanwhile"
+            raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --cluster"))
+        sink.done("")
 
     def _dead_nodes(self, args: NodeArgs) -> tuple[list[NodeId], str]:
         """Whoever was met under that name, for the one that is meant may have been replaced."""
@@ -497,6 +513,8 @@ class Handler:
         wishes: tuple[Wish, ...] = ()
         if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
             told = plan.taken_as_dead(self._dead_nodes(args)[1], self.names())
+        elif isinstance(args, ContinueArgs):
+            told = await Survivor(self._view(), self._around.registry, args).plan()
         elif verb is Verb.RELOAD:
             told = plan.read_again(self.names())
         elif wishes := await self._requests.wishes(verb, args):
@@ -520,6 +538,7 @@ class Handler:
             nodes=nodes,
             paths=self._around.registry.paths,
             voters=tuple(v.name for v in view.cluster.voters if v.node is not None),
+            witness_votes=view.cluster.witness.votes if view.cluster.witness else 0,
             arrays={state.uuid: state.name for state in views.states_of(view)},
         )
 

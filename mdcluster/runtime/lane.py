@@ -31,6 +31,7 @@ from tenacity import (
 from tenacity.nap import sleep_using_event
 
 from mdcluster.core.effects import (
+    AccessWitness,
     AllowFeeding,
     Effect,
     Notify,
@@ -56,7 +57,7 @@ LANE_MAX = 4096
 """Effects that wait behind a Persist."""
 CLOSE_S = 2.0
 
-_AT_ONCE = (SetTimer, OpenGate, ShutGate, AllowFeeding, Notify)
+_AT_ONCE = (SetTimer, OpenGate, ShutGate, AllowFeeding, Notify, AccessWitness)
 
 
 class LaneFullError(MdclusterError):

@@ -20,6 +20,7 @@ from functools import cache, partial
 from typing import Protocol
 
 from mdcluster.core.effects import (
+    AccessWitness,
     AllowFeeding,
     Answer,
     Apply,
@@ -124,6 +125,7 @@ class Runtime:
         self.on_formed: Callable[[], None] = lambda: None
         self.on_cluster: Callable[[], None] = lambda: None  # the cluster entry was stored
         self.on_commit: Callable[[Entry], None] = lambda _: None
+        self.access_witness: Callable[[AccessWitness], None] = lambda _: None
         self.lives: dict[str, Life] = {}
         self._clock_ms = clock_ms
         self._stalled_ms = stalled_ms
@@ -153,6 +155,7 @@ class Runtime:
             ShutGate: lambda _: self.gate.shut(),
             AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
             Notify: lambda effect: observe.tell(effect.kind, dict(effect.facts)),
+            AccessWitness: lambda effect: self.access_witness(effect),  # noqa: PLW0108 - set later
             Answer: self._answer,
             Apply: self._apply,
             Stopped: self._on_stopped,

@@ -45,11 +45,13 @@ _LOUD = frozenset(
         "node_down",
         "node_suspect",
         "preempted",
+        "quorum_waived",
         "refused",
         "stalled",
         "state_directory_failed",
         "superblock_failed",
         "waiting",
+        "witness_lost",
     }
 )
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, writer
+from tests.bench import daemons, data, two_nodes, writer
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
@@ -18,6 +18,7 @@ Part = Callable[[Path, int], list[Figure]]
 PARTS: dict[str, Part] = {
     "takeover3": lambda base, kills: writer.takeover(base, 3, kills),
     "takeover5": lambda base, kills: writer.takeover(base, 5, kills),
+    "two-nodes": lambda base, _: two_nodes.failover(base),
     "commit3": lambda base, _: writer.commits(base, 3),
     "commit5": lambda base, _: writer.commits(base, 5),
     "keys": lambda base, _: writer.commits_with_keys(base),

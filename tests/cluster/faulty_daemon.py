@@ -10,6 +10,7 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
   Once the process goes on, that write waits as many milliseconds as the file says.
 * ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
 * ``slow-journal``: the same for every write to the journal.
+* ``cut``: while it is there, every message from a peer is dropped.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 """
 
@@ -32,6 +33,7 @@ from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
+from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.store import Store
 from tests.cluster.faulty_daemon_env import ENVIRONMENT
 
@@ -142,6 +144,12 @@ def slow_append(store: Store, records: Any) -> None:
     _APPEND(store, records)
 
 
+def message_unless_cut(runtime, node, payload):
+    if not (RECORDER.directory / "cut").exists():
+        _MESSAGE(runtime, node, payload)
+
+
+_MESSAGE = Runtime.message
 _OPEN = device._open
 _APPEND = Store.append
 
@@ -150,5 +158,6 @@ if __name__ == "__main__":
     setattr(service, "Gate", WatchedGate)  # noqa: B010 - not for sale in the service's interface
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
+    Runtime.message = message_unless_cut
     RECORDER.note("start", at_s=time.time())
     sys.exit(main.main())

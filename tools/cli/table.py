@@ -137,6 +137,10 @@ _OWN_CHANGES: Final = (
            standing=_OWN),
     Option("fence-ack", "declare NODE fenced; data may be corrupted if it can still write", "NODE",
            kind=Kind.NODE, forces=Mode.MISC, standing=_OWN),
+    Option("continue-without", "two nodes, no witness: go on alone; NODE must be powered off",
+           "NODE", kind=Kind.NODE, forces=Mode.MISC, standing=_OWN),
+    Option("init-quorum-disk", "format a device or file as the cluster's witness",
+           kind=Kind.ACTION, forces=Mode.MISC, standing=_OWN),
     Option("admit", "let NODE vote again after it lost its state", "NODE", kind=Kind.NODE,
            forces=Mode.MISC, standing=_OWN),
 )

@@ -32,6 +32,7 @@ Manage nodes:
   mdcadm --reload               reload the configuration
   mdcadm --transfer NODE        make NODE the writer
   mdcadm --admit NODE           let a reinstalled node vote again
+  mdcadm --init-quorum-disk DEV format the witness of a two-node cluster
   mdcadm --fence-ack NODE       declare NODE fenced; data may be corrupted
                                 if it can still write
 

@@ -35,6 +35,8 @@ complete -c mdcadm -l pause -d 'suspend resync, recovery and spare activation'
 complete -c mdcadm -l resume -d 'undo --pause - allow resync, recovery and spare activation'
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
+complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
+complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
 complete -c mdcadm -l remove -d 'remove the listed devices'

@@ -31,6 +31,7 @@ class Report:
     sections: list[Section] = field(default_factory=list)
     data: list[dict[str, object]] = field(default_factory=list)
     problems: list[MetadataError] = field(default_factory=list)
+    witnesses: list[dict[str, object]] = field(default_factory=list)
 
 
 def array_title(array: ArrayMembers) -> str:

@@ -1,0 +1,51 @@
+"""The members' part in --continue-without: of two nodes, only the up-to-date one may go on alone.
+
+Before it does, a node leaves a mark in its own ring on each member: a record of the cluster lane
+with the next term and sequence number 0. The other node is refused until it catches up. Blocking.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from mdcluster.core.model import CLUSTER_KEY, Entry, NodeId, Stamp
+from mdcluster.members.area import own_block, payload_of
+from mdcluster.members.errors import MembersError
+from mdcluster.members.projection import uuid_of
+from mdcluster.metadata import rings
+from mdcluster.metadata.device import DeviceWriter
+from mdcluster.metadata.errors import DeviceError
+from mdcluster.metadata.scan import Member, read_member
+
+
+def _read(path: str) -> Member:
+    member = read_member(path)
+    for problem in member.all_problems:
+        if isinstance(problem, DeviceError):
+            raise problem
+    return member
+
+
+def shows_newer(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
+    """Whether the member has a commit, or another node's mark, that `entries` lack."""
+    member, own = _read(path), uuid_of(me, "node")
+    records = (record for ring in member.rings for record in ring.records_of("cluster"))
+    newest = Stamp(*max([member.newest_at, *(r.at for r in records if r.node_uuid != own)]))
+    known = entries.get(str(member.array_uuid))
+    return newest > known.stamp if known else newest.term > entries[CLUSTER_KEY].stamp.term
+
+
+def mark(path: str, cluster: Entry, me: NodeId, term: int) -> None:
+    member, own = _read(path), uuid_of(me, "node")
+    header = member.header
+    if header is None or str(header.cluster_uuid) != cluster.state.uuid:
+        raise MembersError(f"{path} has no cluster area of this cluster")
+    voter = next((node.voter_index for node in header.nodes if node.node_uuid == own), None)
+    if voter is None or voter >= header.area.ring_count:
+        raise MembersError(f"{path} has no ring for this node")
+    index = next((r.next_index("cluster") for r in member.rings if r.voter_index == voter), 0)
+    payload = payload_of(replace(cluster, stamp=Stamp(term, 0)))
+    ids = header.cluster_uuid, header.array_uuid, own
+    record = rings.Record(*ids, voter, "cluster", index, term, 0, payload)
+    offset_bytes = rings.record_offset_bytes(header.area, voter, "cluster", index)
+    with DeviceWriter(path, own_block) as device:
+        device.write(offset_bytes, rings.encode_record(record))

@@ -1,0 +1,51 @@
+"""Chooses the back end that the settings name, and checks it for `mdclusterd --check`."""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from mdcluster.config.quorum import Quorum
+from mdcluster.core.rules.witness import target_votes
+from mdcluster.errors import MdclusterError
+from mdcluster.witness.disk import QuorumDisk
+from mdcluster.witness.port import Backend, WitnessError
+
+if TYPE_CHECKING:
+    from mdcluster.witness.etcd import EtcdWitness
+
+
+def open_backend(settings: Quorum, cluster: str) -> Backend:
+    return QuorumDisk(settings.disk) if settings.disk else _etcd(settings, cluster)
+
+
+def _etcd(settings: Quorum, cluster: str) -> "EtcdWitness":
+    try:
+        from mdcluster.witness.etcd import EtcdWitness  # noqa: PLC0415 - an optional extra
+    except ImportError as error:
+        raise WitnessError(f"[quorum] etcd: {error}; install mdcluster[etcd]") from None
+    return EtcdWitness(settings, cluster)
+
+
+def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
+    """Writes nothing to the witness."""
+    if not settings.location:
+        if voters == 2:
+            yield (
+                "clusterips has two voters and there is no witness: when one node fails, the other "
+                "suspends all writes until mdcadm --continue-without; set [quorum] disk or etcd"
+            )
+        return
+    if not target_votes(voters, settings.last_man_standing):
+        yield f"the witness has no vote while the number of voters is odd ({voters})"
+    try:
+        if settings.disk:
+            QuorumDisk(settings.disk).read()
+            return
+        for path in filter(None, (settings.etcd_password_file, settings.etcd_key_file)):
+            if os.stat(path).st_mode & 0o004:
+                yield f"{path} is readable by all users; run chmod 600 on it"
+        with closing(_etcd(settings, "check")) as etcd:
+            etcd.probe()
+    except (MdclusterError, OSError) as error:
+        yield f"the witness cannot be used: {error}"

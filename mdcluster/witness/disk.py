@@ -1,0 +1,179 @@
+"""The quorum disk: a slot per node on a shared block device or file. docs/FORMAT.md has the layout.
+
+A register is written to two blocks in turn, so a torn or late write spoils at most one, and the
+newer valid copy is at least the last completed write. Snapshots alternate between two areas.
+"""
+
+import hashlib
+import os
+import struct
+from collections.abc import Iterator
+from typing import Final
+from uuid import UUID, uuid4
+
+from mdcluster.core.model import NodeId
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.superblock import BLOCK
+from mdcluster.witness.port import CODEC, Contents, Register, WitnessError
+
+MAGIC: Final = b"MDCLQDSK"
+VERSION: Final = 1
+MIB: Final = 1 << 20
+SLOTS: Final = 60
+SLOT_BYTES: Final = 4 * BLOCK
+TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # behind the place of an md superblock
+SNAPSHOT_BYTES: Final = 2 * MIB
+SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
+
+_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # offsets within a slot
+_SLOTS_PER_READ: Final = 4
+_FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload bytes, SHA-256 of the payload
+_BLANK: Final = bytes(BLOCK)
+
+
+def _seal(payload: bytes) -> bytes:
+    frame = _FRAME.pack(MAGIC, VERSION, len(payload), hashlib.sha256(payload).digest())
+    return (frame + payload).ljust(BLOCK, b"\0")
+
+
+def _unseal(block: bytes) -> bytes | None:
+    magic, version, length, digest = _FRAME.unpack_from(block)
+    payload = block[_FRAME.size : _FRAME.size + length]
+    valid = (magic, version, digest) == (MAGIC, VERSION, hashlib.sha256(payload).digest())
+    return payload if valid else None
+
+
+def _slot_offset(slot: int) -> int:
+    return TABLE_OFFSET_BYTES + slot * SLOT_BYTES
+
+
+def _snapshot_offset(slot: int, register: Register) -> int:
+    return MIB + (2 * slot + register.snapshots % 2) * SNAPSHOT_BYTES
+
+
+class QuorumDisk:
+    """A witness back end."""
+
+    kind = "disk"
+
+    def __init__(self, path: str) -> None:
+        self.location = path
+        self.slots: dict[NodeId, int] = {}
+        self.slots_taken = 0
+        self._id: NodeId | None = None
+        # Kept open: udev probes a block device each time a writer closes it.
+        self._writer: DeviceWriter | None = None
+        self._opened: tuple[int, int] | None = None
+
+    def close(self) -> None:
+        writer, self._writer = self._writer, None
+        if writer is not None:
+            writer.close()
+
+    def read(self) -> Contents:
+        with DeviceReader(self.location) as device:
+            status = os.stat(self.location)
+            if self._opened != (status.st_dev, status.st_ino):
+                self.close()
+                self._opened = status.st_dev, status.st_ino
+            found = self._read_id(device)
+            taken = list(self._taken_slots(device))
+        if found != self._id or len(taken) < self.slots_taken:
+            self.slots = {}
+        self._id, self.slots_taken = found, len(taken)
+        registers = {}
+        for slot, raw in enumerate(taken):
+            if (register := self._register(slot, raw)) is not None:
+                # After a failed first write a node may have taken another slot: the later counts.
+                self.slots[register.record.node] = slot
+                registers[register.record.node] = register
+        return Contents(found, registers)
+
+    def _read_id(self, device: DeviceReader) -> NodeId:
+        path = self.location
+        block = device.read(0, BLOCK) if device.size_bytes >= BLOCK else _BLANK
+        magic, version, _, _ = _FRAME.unpack_from(block)
+        if magic != MAGIC:
+            raise WitnessError(f"{path} is not a quorum disk; see mdcadm --init-quorum-disk")
+        if version != VERSION:
+            raise WitnessError(f"{path} has quorum disk format {version}; upgrade mdcluster")
+        payload = _unseal(block)
+        if payload is None or len(payload) != 16:
+            raise self._damaged("the header")
+        if device.size_bytes < SIZE_BYTES:
+            raise WitnessError(f"{path} is truncated; a quorum disk needs {SIZE_BYTES // MIB} MiB")
+        return NodeId(str(UUID(bytes=payload)))
+
+    @staticmethod
+    def _taken_slots(device: DeviceReader) -> Iterator[bytes]:
+        """Slots are taken in order, so the first free one ends the table."""
+        for first in range(0, SLOTS, _SLOTS_PER_READ):
+            raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
+            for at in range(0, len(raw), SLOT_BYTES):
+                if raw[at + _TAKEN : at + SLOT_BYTES] == 3 * _BLANK:
+                    return
+                yield raw[at : at + SLOT_BYTES]
+
+    def _register(self, slot: int, raw: bytes) -> Register | None:
+        blocks = [raw[at : at + BLOCK] for at in _COPIES]
+        copies = [CODEC.decode_as(Register, data) for data in map(_unseal, blocks) if data]
+        if not copies and blocks[1] == _BLANK:
+            return None  # no write was ever completed
+        if len({copy.record.node for copy in copies}) != 1:
+            raise self._damaged(f"slot {slot}")
+        return max(copies, key=lambda copy: copy.serial)
+
+    def _damaged(self, what: str) -> WitnessError:
+        return WitnessError(
+            f"{self.location}: {what} of the quorum disk is damaged; with all nodes up, run "
+            "mdcadm --init-quorum-disk --force on it"
+        )
+
+    def read_snapshot(self, register: Register) -> bytes:
+        offset = _snapshot_offset(self.slots[register.record.node], register)
+        with DeviceReader(self.location) as device:
+            return device.read(offset, min(register.snapshot_bytes, SNAPSHOT_BYTES))
+
+    def write(self, register: Register, snapshot: bytes | None) -> None:
+        node = register.record.node
+        if node not in self.slots:
+            self.slots[node] = self._take_slot()
+        slot = self.slots[node]
+        if snapshot is not None:
+            if len(snapshot) > SNAPSHOT_BYTES:
+                raise WitnessError(f"{self.location}: {len(snapshot)} bytes of commits do not fit")
+            self._write(_snapshot_offset(slot, register), snapshot + bytes(-len(snapshot) % BLOCK))
+        block = _seal(CODEC.encode(register))
+        for at in _COPIES:
+            self._write(_slot_offset(slot) + at, block)
+
+    def _take_slot(self) -> int:
+        """At most one contender wins a slot (Lamport, "A Fast Mutual Exclusion Algorithm", 1987).
+
+        Slots are never reused: a removed node that does not know it may still write to its own.
+        """
+        bid = _seal(uuid4().bytes)
+        with DeviceReader(self.location) as device:
+            for slot in range(self.slots_taken, SLOTS):
+                at = _slot_offset(slot)
+                self._write(at + _BID, bid)
+                if device.read(at + _TAKEN, BLOCK) == _BLANK:
+                    self._write(at + _TAKEN, bid)
+                    if device.read(at + _BID, BLOCK) == bid:
+                        return slot
+        raise WitnessError(
+            f"{self.location}: all {SLOTS} slots are used; with all nodes up, run "
+            "mdcadm --init-quorum-disk --force on it"
+        )
+
+    def renew(self) -> None:
+        self._write(0, _seal(uuid4().bytes))
+
+    def _write(self, offset_bytes: int, data: bytes) -> None:
+        if self._writer is None:
+            self._writer = DeviceWriter(self.location, lambda: None)
+        try:
+            self._writer.write(offset_bytes, data)
+        except BaseException:
+            self.close()
+            raise

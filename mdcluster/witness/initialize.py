@@ -1,0 +1,53 @@
+"""Formats a quorum disk, unless the device holds anything else."""
+
+import time
+from contextlib import closing
+
+from mdcluster.core.model import NodeId
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.members.look import hold, look
+from mdcluster.metadata.device import DeviceReader, DeviceWriter
+from mdcluster.metadata.superblock import BLOCK
+from mdcluster.witness.disk import MAGIC, MIB, SIZE_BYTES, QuorumDisk
+from mdcluster.witness.port import WitnessError
+
+DRAIN_S = 1.0
+"""Daemons read the header before each write; those that have just done so get this long."""
+
+
+def check_device(path: str, *, force: bool) -> None:
+    """Raises MdclusterError unless `initialize` may overwrite the device."""
+    seen = look(path)
+    if seen.problem:
+        raise WitnessError(seen.problem)
+    if seen.size_bytes < SIZE_BYTES:
+        raise WitnessError(
+            f"{path} has {seen.size_bytes // MIB} MiB; a quorum disk needs {SIZE_BYTES // MIB} MiB"
+        )
+    if seen.superblock is not None or seen.in_md or seen.left_by is not None:
+        raise WitnessError(
+            f"{path} has md metadata; if it is no longer needed, run --zero-superblock first"
+        )
+    hold(path).release()
+    with DeviceReader(path) as device:
+        ends = device.read(0, MIB) + device.read(device.size_bytes - MIB, MIB)
+    if not force and ends != bytes(2 * MIB):
+        cause = f"{path} contains {seen.foreign or 'data'}"
+        raise WitnessError(Reason(Code.NEEDS_FORCE, cause, "use --force to overwrite it"))
+
+
+def initialize(path: str, *, force: bool = False) -> NodeId:
+    """Returns the id of the new witness."""
+    check_device(path, force=force)
+    held = hold(path)
+    try:
+        with DeviceReader(path) as reader, DeviceWriter(path, lambda: None) as writer:
+            if reader.read(0, len(MAGIC)) == MAGIC:
+                writer.write(0, bytes(BLOCK))
+                time.sleep(DRAIN_S)
+            writer.write(0, bytes(MIB))
+        with closing(QuorumDisk(path)) as disk:
+            disk.renew()
+            return disk.read().id
+    finally:
+        held.release()

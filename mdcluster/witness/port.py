@@ -1,0 +1,148 @@
+"""The witness port: what a back end provides, and one access built on it. Blocking."""
+
+import hashlib
+import zlib
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.events import WitnessAccessed
+from mdcluster.core.model import U32, NodeId
+from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+from mdcluster.errors import MdclusterError
+from mdcluster.wire.codec import Codec
+
+
+class WitnessError(MdclusterError):
+    """The witness cannot be used now. A write that raises this may have been stored."""
+
+
+@dataclass(frozen=True, slots=True)
+class Register:
+    """One node's record as stored. serial: counts its writes. snapshot_term: 0 if it has stored
+    no snapshot. snapshots: counts them."""
+
+    cluster: str
+    serial: int
+    record: WitnessRecord
+    snapshot_term: U32 = 0
+    snapshots: int = 0
+    snapshot_bytes: int = 0
+    snapshot_digest: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    id: NodeId
+    registers: dict[NodeId, Register]
+
+
+CODEC = Codec([Register, Snapshot])
+
+
+class Backend(Protocol):
+    """Called by one thread at a time. Each method raises MdclusterError on failure."""
+
+    kind: str
+    location: str
+
+    def read(self) -> Contents:
+        """Every register, at least as new as its last write that returned before this call."""
+
+    def write(self, register: Register, snapshot: bytes | None) -> None:
+        """Durably replace the register that the last `read` showed, and its snapshot if given."""
+
+    def read_snapshot(self, register: Register) -> bytes:
+        """The snapshot of a register of the last `read`; the caller verifies it."""
+
+    def renew(self) -> None:
+        """Give the witness a new id, under which it has no vote yet."""
+
+    def close(self) -> None:
+        """Release descriptors; the next call opens them again."""
+
+
+def load_snapshot(backend: Backend, register: Register) -> Snapshot:
+    data = backend.read_snapshot(register)
+    if hashlib.sha256(data).digest() != register.snapshot_digest:
+        raise WitnessError(
+            f"{backend.location}: the commits stored by {register.record.name} are damaged or "
+            "being replaced; the next writer stores them again"
+        )
+    return CODEC.decode_as(Snapshot, zlib.decompress(data))
+
+
+class WitnessClient:
+    """One node's use of a back end."""
+
+    def __init__(self, backend: Backend, cluster: str) -> None:
+        self.backend = backend
+        self.id: NodeId | None = None
+        self._cluster = cluster
+        self._least_serials: dict[NodeId, int] = {}
+        self._encoded: tuple[Snapshot, bytes, bytes] | None = None
+
+    def read(self) -> Contents:
+        contents, where = self.backend.read(), self.backend.location
+        for register in contents.registers.values():
+            if register.cluster != self._cluster:
+                raise WitnessError(
+                    f"{where} is the witness of cluster {register.cluster}; give each cluster "
+                    "its own"
+                )
+        if contents.id != self.id:
+            self.id, self._least_serials = contents.id, {}
+        serials = {node: register.serial for node, register in contents.registers.items()}
+        if any(serials.get(node, 0) < least for node, least in self._least_serials.items()):
+            self.backend.renew()
+            raise WitnessError(
+                f"{where} has lost writes (restored from a backup?); it votes again once the "
+                "hosts have a quorum without it"
+            )
+        for node, serial in serials.items():
+            # The newest write may be unfinished, and need not last.
+            self._least_serials[node] = max(serial - 1, self._least_serials.get(node, 0))
+        return contents
+
+    def access(self, effect: AccessWitness) -> WitnessAccessed:
+        registers = self._registers(effect.witness)
+        if effect.record is not None:
+            self._write(registers.get(effect.record.node), effect.record, effect.snapshot)
+            registers = self._registers(effect.witness)
+        newest = max(registers.values(), key=lambda one: one.snapshot_term, default=None)
+        snapshot = None
+        if effect.fetch and newest is not None and newest.snapshot_term:
+            snapshot = load_snapshot(self.backend, newest)
+        records = tuple(register.record for register in registers.values())
+        return WitnessAccessed(effect.witness, "", records, snapshot)
+
+    def _registers(self, expected: NodeId) -> dict[NodeId, Register]:
+        contents = self.read()
+        if contents.id != expected:
+            raise WitnessError(
+                f"{self.backend.location} is witness {contents.id}, and the cluster uses "
+                f"{expected}; it is replaced once the hosts have a quorum without it"
+            )
+        return contents.registers
+
+    def _write(
+        self, old: Register | None, record: WitnessRecord, snapshot: Snapshot | None
+    ) -> None:
+        old = old or Register(self._cluster, 0, record)
+        record = replace(record, term=max(record.term, old.record.term))
+        new, changed = replace(old, serial=old.serial + 1, record=record), None
+        if snapshot is not None:
+            data, digest = self._encode(snapshot)
+            if digest != old.snapshot_digest:
+                changed, count = data, old.snapshots + 1
+                new = Register(
+                    self._cluster, new.serial, record, snapshot.term, count, len(data), digest
+                )
+        self.backend.write(new, changed)
+        self._least_serials[record.node] = new.serial
+
+    def _encode(self, snapshot: Snapshot) -> tuple[bytes, bytes]:
+        if self._encoded is None or self._encoded[0] != snapshot:
+            data = zlib.compress(CODEC.encode(snapshot), 1)
+            self._encoded = snapshot, data, hashlib.sha256(data).digest()
+        return self._encoded[1:]

@@ -1,0 +1,128 @@
+"""The daemon's witnesses: identifies the configured one, and carries out the core's accesses."""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeVar
+
+from mdcluster.config.quorum import Quorum
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
+from mdcluster.core.model import ClusterState, Witness
+from mdcluster.errors import MdclusterError
+from mdcluster.witness.backends import open_backend
+from mdcluster.witness.port import WitnessClient, WitnessError
+from mdcluster.workers import Workers
+
+IDENTIFY_S: Final = 0.5
+_WAIT_MS: Final = 60_000
+T = TypeVar("T")
+
+
+class Witnesses:
+    """After a reload the former witness stays in use until a commit has replaced it."""
+
+    def __init__(
+        self,
+        cluster: Callable[[], ClusterState],
+        feed: Callable[[Event], None],
+        broken: Callable[[BaseException], None],
+    ) -> None:
+        self._cluster = cluster
+        self._feed = feed
+        self._broken = broken
+        self._workers = Workers()
+        self._settings: Quorum | None = None
+        self._clients: dict[Quorum, WitnessClient] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._watching: asyncio.Task[None] | None = None
+        self._closed = False
+
+    def configure(self, settings: Quorum) -> None:
+        if settings == self._settings:
+            return
+        self._settings = settings
+        if self._watching is not None:
+            self._watching.cancel()
+        pending = f"{settings.location} has not been read yet" if settings.location else ""
+        self._feed(WitnessConfigured(None, pending))
+        self._watching = self._spawn(self._watch(settings))
+
+    def start(self, effect: AccessWitness) -> None:
+        if not self._closed:
+            self._spawn(self._access(effect))
+
+    def close(self) -> None:
+        self._closed = True
+        for task in self._tasks:
+            task.cancel()
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._ended)
+        return task
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._broken(error)
+
+    async def _run(self, location: str, call: Callable[[], T]) -> T:
+        """Without a deadline: a later write must not overtake one that hangs."""
+        try:
+            return await self._workers.run(location, _WAIT_MS, call, lambda: True)
+        except OSError as error:
+            raise WitnessError(f"{location}: {error.strerror}") from None
+
+    async def _client(self, settings: Quorum) -> WitnessClient:
+        key, cluster = _key(settings), self._cluster().uuid
+        if key not in self._clients:
+            # In a thread: importing the etcd client would delay heartbeats.
+            backend = await self._run(settings.location, partial(open_backend, key, cluster))
+            self._clients.setdefault(key, WitnessClient(backend, cluster))
+        return self._clients[key]
+
+    async def _watch(self, settings: Quorum) -> None:
+        while settings.location or self._clients:
+            if settings.location and self._cluster().uuid:
+                self._feed(await self._identify(settings))
+            self._drop_unused(settings)
+            await asyncio.sleep(IDENTIFY_S)
+
+    async def _identify(self, settings: Quorum) -> WitnessConfigured:
+        try:
+            client = await self._client(settings)
+            found, committed = client.id, self._cluster().witness
+            if found is None or committed is None or found != committed.id:
+                found = (await self._run(client.backend.location, client.read)).id
+        except MdclusterError as error:
+            return WitnessConfigured(None, str(error))
+        return WitnessConfigured(Witness(found, client.backend.kind, 0, settings.last_man_standing))
+
+    def _drop_unused(self, settings: Quorum) -> None:
+        committed, current = self._cluster().witness, self._clients.get(_key(settings))
+        for key, client in list(self._clients.items()):
+            superseded = current is not None and current.id == client.id
+            needed = committed is not None and client.id == committed.id and not superseded
+            if client is not current and not needed:
+                del self._clients[key]
+                self._spawn(self._run(client.backend.location, client.backend.close))
+
+    async def _access(self, effect: AccessWitness) -> None:
+        try:
+            client = next((c for c in self._clients.values() if c.id == effect.witness), None)
+            if client is None:
+                if self._settings is None or not self._settings.location:
+                    raise WitnessError("the cluster has a witness; set [quorum] on this node too")
+                client = await self._client(self._settings)
+            event = await self._run(client.backend.location, partial(client.access, effect))
+        except MdclusterError as error:
+            event = WitnessAccessed(effect.witness, str(error))
+        self._feed(event)
+
+
+def _key(settings: Quorum) -> Quorum:
+    """The settings that a back end depends on."""
+    return replace(settings, last_man_standing=False)

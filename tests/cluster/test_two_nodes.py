@@ -1,0 +1,232 @@
+"""Two daemons under verifying clients: with each witness, and with none."""
+
+import json
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from mdcluster.control.verbs import Verb
+from mdcluster.members.survivor import mark
+from mdcluster.runtime.store import Store
+from mdcluster.tools import mdcinspect
+from mdcluster.witness.initialize import initialize
+from tests.blocks import BLOCK_BYTES, ContentError, spread
+from tests.cluster.images import assert_holds, assert_identical
+from tests.cluster.proof import ProofCluster, assert_one_gate
+from tests.cluster.workload import Workload, verify_everywhere
+from tests.etcd import Etcd
+from tests.unit.tools.schemas import check
+
+pytestmark = pytest.mark.cluster
+
+
+class Disk:
+    """Goes and comes as `Etcd` does."""
+
+    def __init__(self, path):
+        with path.open("wb") as file:
+            file.truncate(256 << 20)
+        self.path, self.id = path, initialize(str(path))
+        self.settings = f"[quorum]\ndisk = '{path}'\n"
+
+    def kill(self):
+        self.path.rename(self.path.with_suffix(".away"))
+
+    def start(self):
+        self.path.with_suffix(".away").rename(self.path)
+
+
+@pytest.fixture(params=["disk", "etcd"])
+def witness(request, tmp_path):
+    if request.param == "disk":
+        yield Disk(tmp_path / "quorum")
+        return
+    with Etcd(tmp_path / "etcd") as etcd:
+        etcd.settings = f"[quorum]\netcd = ['{etcd.url}']\n"
+        yield etcd
+
+
+class Pair(ProofCluster):
+    def begin(self):
+        self.start_all()
+        self.legs = [self.image(f"m{leg}", 13) for leg in range(2)]
+        size = self.create("r", self.legs).size_sectors
+        self.blocks = spread(60, size * 512 // BLOCK_BYTES, 2)
+        self.until_in_sync("r")
+
+    def load(self):
+        return Workload(self.sockets("r"), self.blocks, pause_s=0.02)
+
+    def roles(self):
+        writer = self.writer()
+        return writer, self["b" if writer.name == "a" else "a"]
+
+    def until_witness(self, uuid=None):
+        def votes(daemon):
+            seen = daemon.status().witness
+            return seen and seen.votes == 1 and not seen.warning and uuid in (None, seen.uuid)
+
+        self.until(lambda: all(map(votes, self.living)), "the witness votes")
+
+    def until_no_writer(self, daemon, why):
+        def told():
+            status = daemon.status()
+            return not status.writer and any(why in w.reason + w.ends for w in status.waiting)
+
+        self.until(told, f"{daemon.name} says {why!r}")
+
+    def rejoin(self, daemon):
+        daemon.start()
+        self.until_running("r", "ab")
+        self.until_in_sync("r")
+
+    def b_fails_a_member_and_dies(self):
+        self.until_running("r", "b")
+        self.until_in_sync("r")
+        self.change(Verb.FAIL, "r", str(self.legs[0]))
+        with self.load() as load:
+            load.progress("b", writes=20)
+        self["b"].kill()
+        with pytest.raises(ContentError):
+            assert_holds(self.legs[0], self.blocks)
+
+
+@contextmanager
+def pair(base, settings=""):
+    with Pair(base, 2, settings=settings) as cluster:
+        cluster.begin()
+        yield cluster
+        verify_everywhere(cluster.sockets("r", [d.name for d in cluster.living]), cluster.blocks)
+        assert_one_gate(cluster.daemons.values())
+
+
+def mdcadm(daemon, *words):
+    command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}"]
+    done = subprocess.run([*command, "--json", *words], capture_output=True, check=False)
+    assert done.stdout, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_each_failure_in_turn(tmp_path, witness):
+    with pair(tmp_path, witness.settings) as cluster:
+        cluster.until_witness()
+        check("cluster", mdcadm(cluster["a"], "--cluster"))
+        with cluster.load() as load:
+            kill_either_node(cluster, load)
+            cut_the_link(cluster, load)
+            lose_the_witness(cluster, load, witness)
+        assert_identical(cluster.legs)
+
+        cluster["a"].kill()
+        cluster.b_fails_a_member_and_dies()
+        cluster["a"].start()
+        cluster.until_running("r", "a")
+        assert sorted(m.state for m in cluster.detail("r").members) == ["faulty", "in_sync"]
+
+
+def kill_either_node(cluster, load):
+    for role in (0, 1):
+        victim = cluster.roles()[role]
+        victim.kill()
+        survivor = cluster.writer().name
+        cluster.until_running("r", survivor)
+        load.progress(survivor)
+        cluster.rejoin(victim)
+
+
+def cut_the_link(cluster, load):
+    def waiting_for(cause):
+        return [d for d in cluster.living if any(w.cause == cause for w in d.status().waiting)]
+
+    for daemon in cluster.living:
+        (daemon.faults / "cut").touch()
+    cluster.until(lambda: waiting_for("fencing"), "one side wants the other fenced")
+    (winner,) = waiting_for("fencing")
+    (loser,) = (daemon for daemon in cluster.living if daemon is not winner)
+    cluster.until(lambda: loser in waiting_for("lease"), "the other side suspends its writes")
+    load.progress(winner.name)
+    assert waiting_for("fencing") == [winner]
+    loser.kill()
+    for daemon in (winner, loser):
+        (daemon.faults / "cut").unlink()
+    cluster.rejoin(loser)
+
+
+def lose_the_witness(cluster, load, witness):
+    witness.kill()
+    cluster.until(lambda: cluster.writer().status().witness.warning, "a warning")
+    cluster.change(Verb.ADD, "r", spare := str(cluster.image("spare", 13)))
+    cluster.change(Verb.REMOVE, "r", spare)
+    load.progress("ab")
+    writer, follower = cluster.roles()
+    follower.kill()
+    cluster.until_no_writer(writer, "the witness cannot be used")
+    witness.start()
+    cluster.until_running("r", writer.name)
+    cluster.rejoin(follower)
+
+
+def test_a_witness_is_added_replaced_and_removed_online(tmp_path):
+    with pair(tmp_path) as cluster, cluster.load() as load:
+        plain = {daemon.name: daemon.config.read_text() for daemon in cluster.living}
+
+        def configure(settings):
+            for daemon in cluster.living:
+                daemon.config.write_text(plain[daemon.name] + settings)
+                assert mdcadm(daemon, "--reload")["results"][0]["state"] == "done"
+
+        for name in ("first", "second"):
+            disk = Disk(tmp_path / name)
+            configure(disk.settings)
+            cluster.until_witness(disk.id)
+        disk.kill()
+        configure("")
+        cluster.until(lambda: not any(d.status().witness for d in cluster.living), "no witness")
+        load.progress("ab")
+
+
+def test_continue_without_a_witness(tmp_path):
+    def continues(daemon, *words):
+        document = mdcadm(daemon, "--continue-without", *words)
+        check("change", document)
+        return document["results"][0].get("code") or document["results"][0]["state"]
+
+    with pair(tmp_path) as cluster:
+        a, b = cluster.living
+        assert (continues(b, "a"), continues(b, "b")) == ("conflict", "invalid")
+        a.kill()
+        cluster.until_no_writer(b, "--continue-without a")
+        assert continues(b, "a", "--dry-run") == "planned"
+        assert continues(b, "a") == "done"
+        assert b.status().continues_without == "a"
+        cluster.b_fails_a_member_and_dies()
+
+        a.start()
+        cluster.until_no_writer(a, "--continue-without b")
+        (a.faults / "eio-m1").touch()
+        assert continues(a, "b") == "needs_force"
+        assert continues(a, "b", "--force") == "conflict"
+        (a.faults / "eio-m1").unlink()
+        a.kill()
+
+        b.start()
+        cluster.until_no_writer(b, "--continue-without a")
+        assert continues(b, "a") == "done"
+        cluster.rejoin(a)
+        assert b.status().continues_without == ""
+        assert mdcinspect.main(["verify", str(cluster.legs[1])]) == 0
+
+        # b dies after marking the members, before it has committed anything.
+        a.kill()
+        b.kill()
+        store = Store.open(b.state_dir, fresh=False)
+        store.close()
+        entry = store.memory.entries["cluster"].entry
+        node = entry.state.named("b").node
+        mark(str(cluster.legs[1]), entry, node, store.memory.promise.term + 1)
+        a.start()
+        cluster.until_no_writer(a, "--continue-without b")
+        assert continues(a, "b") == "conflict"
+        cluster.rejoin(b)

@@ -1,0 +1,46 @@
+import random
+from dataclasses import replace
+
+from mdcluster.core.effects import AccessWitness
+from mdcluster.core.model import ARRAYS_MAX, CLUSTER_KEY, ClusterState, Entry, Stamp, Voter
+from mdcluster.core.quorum.records import Snapshot, WitnessRecord
+from tests.unit.runtime import test_sizes as sizes
+
+
+def snapshot(term, seq=2):
+    cluster = ClusterState("c", "test", (Voter("a", "a"), Voter("b", "b")))
+    return Snapshot(term, (Entry(CLUSTER_KEY, Stamp(term, seq), cluster),), ())
+
+
+def largest_snapshot():
+    rng = random.Random(1)
+    entries = [
+        Entry(sizes.uuid(n), sizes.STAMP, sizes.array(n), sizes.RECENT) for n in range(ARRAYS_MAX)
+    ]
+    noisy = (replace(e, recent=tuple(rng.randbytes(64).hex() for _ in e.recent)) for e in entries)
+    return Snapshot(1, tuple(noisy), ())
+
+
+def write(client, node, term, commits=None):
+    record = WitnessRecord(node, node, term, 500, 0)
+    return client.access(AccessWitness(client.id or client.read().id, record, commits, True))
+
+
+def read(client):
+    return client.access(AccessWitness(client.id or client.read().id, None, None, True))
+
+
+def terms(accessed):
+    return {record.node: record.term for record in accessed.records}
+
+
+def check_port(connect):
+    """What the core relies on; `connect` makes a client as a restarted daemon would."""
+    assert (read(connect()).records, read(connect()).snapshot) == ((), None)
+    largest = largest_snapshot()
+    assert write(connect(), "a", 1, largest).snapshot == largest
+    write(connect(), "b", 3, snapshot(3))
+    late = write(connect(), "a", 1, snapshot(1, 8))
+    assert (terms(late), late.snapshot) == ({"a": 1, "b": 3}, snapshot(3))
+    assert write(connect(), "b", 5).snapshot == snapshot(3), "a promise keeps the commits"
+    assert terms(write(connect(), "b", 4)) == {"a": 1, "b": 5}, "a promise never goes back"

@@ -1,0 +1,116 @@
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.config.errors import SettingsError
+from mdcluster.config.quorum import Quorum
+from mdcluster.config.settings import parse_settings
+from mdcluster.witness.backends import quorum_warnings
+from mdcluster.witness.etcd import EtcdWitness
+from mdcluster.witness.port import WitnessClient, WitnessError
+from tests.cluster.harness import free_ports
+from tests.etcd import Etcd
+from tests.unit.witness.kit import check_port, read, snapshot, terms, write
+
+
+@pytest.fixture
+def etcd(tmp_path):
+    with Etcd(tmp_path / "etcd") as server:
+        yield server
+
+
+def connect(*urls, cluster="c"):
+    return WitnessClient(EtcdWitness(Quorum(etcd=urls, etcd_timeout_ms=20_000), cluster), cluster)
+
+
+def test_port_for_two_clusters_behind_a_dead_endpoint(etcd):
+    write(connect(etcd.url, cluster="c2"), "a", 9, snapshot(9))
+    dead = f"http://127.0.0.1:{free_ports(1)[0]}"
+    check_port(lambda: connect(dead, etcd.url))
+
+
+def test_a_transaction_that_arrives_late_changes_nothing(etcd):
+    client, delayed = connect(etcd.url), []
+    write(client, "a", 1, snapshot(1))
+    post = client.backend._post
+
+    def delaying(path, request, **options):
+        if path == "kv/txn" and not delayed:
+            delayed.append(request)
+            raise WitnessError("timed out")
+        return post(path, request, **options)
+
+    client.backend._post = delaying
+    with pytest.raises(WitnessError, match="timed out"):
+        write(client, "a", 1, snapshot(1, 4))
+    write(client, "a", 1, snapshot(1, 6))
+    post("kv/txn", delayed[0])
+    assert read(client).snapshot == snapshot(1, 6)
+
+
+def test_a_restore_is_noticed_by_a_running_node(etcd):
+    client = connect(etcd.url)
+    first = write(client, "a", 1).witness
+    etcd.save()
+    write(client, "a", 2)
+    etcd.restore()
+    with pytest.raises(WitnessError, match="lost writes"):
+        read(client)
+    assert connect(etcd.url).read().id != first
+
+
+def test_a_restore_with_a_new_token_is_another_witness(etcd):
+    first = write(connect(etcd.url), "a", 1).witness
+    etcd.save()
+    etcd.restore("--initial-cluster-token=restored")
+    assert connect(etcd.url).read().id != first
+
+
+def test_tls_and_credentials(tmp_path):
+    password = tmp_path / "password"
+    password.touch(0o600)
+    password.write_text("s3cret\n")
+    with Etcd(tmp_path / "etcd", tls=True) as etcd:
+        for line in (
+            "user add root:r",
+            "user add md:s3cret",
+            "role add md",
+            "role grant-permission md --prefix readwrite /mdcluster/",
+            "user grant-role md md",
+            "auth enable",
+        ):
+            etcd.ctl(*line.split())
+        good = parse_settings(
+            f"[quorum]\netcd = ['{etcd.url}']\netcd_ca_file = '{etcd.cert}'\n"
+            f"etcd_cert_file = '{etcd.cert}'\netcd_key_file = '{etcd.key}'\n"
+            f"etcd_user = 'md'\netcd_password_file = '{password}'\netcd_timeout_ms = 20000\n"
+        ).quorum
+        assert list(quorum_warnings(good, 2)) == []
+        client = WitnessClient(EtcdWitness(good, "c"), "c")
+        write(client, "a", 1)
+        etcd.ctl("--user=root:r", "user", "add", "other:o")
+        client.backend._client.session.headers["Authorization"] = "expired.1"
+        assert terms(write(client, "a", 2)) == {"a": 2}
+        for change, why in (
+            ({"etcd_ca_file": None}, "CERTIFICATE_VERIFY_FAILED"),
+            ({"etcd_cert_file": None}, "cannot be used"),
+            ({"etcd_user": "other"}, "authentication failed"),
+            ({"etcd_prefix": "/other"}, "permission denied"),
+        ):
+            (warning,) = quorum_warnings(replace(good, **change), 2)
+            assert why in warning
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ("etcd = ['etcd1:2379']", "https://etcd1:2379"),
+        ("etcd = ['https://u:p@etcd1']", "without path or password"),
+        ("etcd = ['http://e']\ndisk = '/q'", "one witness"),
+        ("etcd = ['http://e']\netcd_ca_file = '/ca'", "use https://"),
+        ("etcd = 'https://e'\netcd_user = 'u'", "needs quorum.etcd_password_file"),
+    ],
+)
+def test_wrong_settings(text, why):
+    with pytest.raises(SettingsError, match=why):
+        parse_settings(f"[quorum]\n{text}")
