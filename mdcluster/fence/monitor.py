@@ -68,15 +68,15 @@ class AgentMonitor:
         status = await self._status(name)
         now_ms = self._clock_ms()
         wrong = False
-        if status.code != STATUS_ON:
+        if status.code != STATUS_ON and (last is None or last.code != status.code):
             log.warning(
                 "the fence agent does not report the running node %s as on: %s; check "
                 "[fence.agent.nodes.%s] with mdcadm --test-fencing",
                 *(name, status.told, name),
             )
-            if last is not None:
-                twice = last.code == status.code == STATUS_OFF
-                wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_MS)
+        if status.code != STATUS_ON and last is not None:
+            twice = last.code == status.code == STATUS_OFF
+            wrong = last.proven_wrong or (twice and now_ms - last.at_ms >= RECHECK_MS)
         self._results[name] = _Result(status.code, now_ms, self._term(), wrong)
 
     def distrusts(self, ask: Fence) -> bool:

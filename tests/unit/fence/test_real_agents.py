@@ -123,3 +123,17 @@ async def test_agents_do_not_inherit_the_scheduling_policy(monkeypatch):
     finally:
         os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     assert b"SCHED_OTHER" in outcome.output
+
+
+async def test_a_fence_device_that_is_down_is_asked_rarely_and_logged_once(caplog):
+    clock, runs = Clock(), []
+
+    async def status(name):
+        runs.append(name)
+        return program.Outcome(1, "no route")
+
+    watching = monitor.AgentMonitor(status, lambda: {"c"}, term=clock, clock_ms=clock)
+    for _ in range(3600):
+        clock.now_ms += 1000
+        await watching.check()
+    assert (len(runs), caplog.text.count("no route")) == (6, 1)
