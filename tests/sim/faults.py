@@ -132,6 +132,10 @@ class Faults:
 
         self.world.after_us(self.rng.randrange(100_000, 3 * SECOND_US), freed)
 
+    def store_slow(self) -> None:
+        for _ in range(self.rng.randint(1, len(self.world.hosts))):
+            self._for_a_while("fsync_late_us", self.rng.randrange(100_000, 2 * SECOND_US))
+
     def lost_state(self) -> None:
         """One at a time, after the last has all back: a minority's loss is survived."""
         keys = self.world.check.committed_newest.keys()

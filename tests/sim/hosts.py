@@ -48,10 +48,12 @@ from mdcluster.core.events import (
 )
 from mdcluster.core.ledger import without_gone
 from mdcluster.core.local.departures import SHUTDOWN_MS
+from mdcluster.core.messages import ApplyAck, ApplyEntry, Replicate, ReplicateAck
 from mdcluster.core.model import ClusterState, Entry, Life, NodeId, Promise, Stamp
 from mdcluster.core.view import NodeView
 from mdcluster.fence.bytime import by_watchdog
 from mdcluster.fence.provider import Waits
+from mdcluster.runtime.inbox import URGENT
 from tests.sim.mdmodel import Md
 from tests.sim.shell import ArrayShell
 from tests.sim.watchdog import Watchdog
@@ -98,6 +100,7 @@ CORE_ERRORS = (
     TypeError,
     ValueError,
 )
+ABOUT_ENTRIES = (Replicate, ReplicateAck, ApplyEntry, ApplyAck)
 NO_LIFE = Life(NodeId(""), "")
 
 
@@ -121,6 +124,8 @@ class Host:
         self.store = Store()
         self.store_full = False
         self.persist_us = 1000
+        self.fsync_late_us = 0
+        self.entry_cost_us = 0  # processor time for each message about an entry
         self.rate_ppm = 0
         self.clock_offset_us = 0
         self.outlives = False
@@ -142,6 +147,9 @@ class Host:
         self.lane_busy = False
         self.persisting: list[PersistPromise | PersistEntry] = []
         self.backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self.batched = 0  # Persists in the lane that share the last slow fsync
+        self.busy_until_us = 0
+        self.inbox: set[Received] = set()
         self.timer_ms = -1
         self.wake_us = -1
         self.holds_late_us = 0
@@ -239,8 +247,13 @@ class Host:
         """By its watchdog; it comes back."""
         if self.up or self.md_up:
             self.world.say(self, "is reset by its watchdog")
+            self.check_may_be_fenced()
             self.crash(power=True)
             self.world.after_us(self.world.rng.randrange(300_000, 2_000_000), self.start_again)
+
+    def check_may_be_fenced(self) -> None:
+        if self.world.must_stay_up:
+            self.world.check.fail(f"(9) needless fence of {self.name}")
 
     def start_again(self) -> None:
         if not self.up and self.lines:
@@ -313,8 +326,20 @@ class Host:
             self.run(call, *args)
 
     def deliver(self, event: Event) -> None:
-        if self.up:
+        if not self.up:
+            return
+        if not self.entry_cost_us or type(event) is not Received or type(event.message) in URGENT:
             self.run(self.event, event)
+        elif event not in self.inbox:  # as mdcluster.runtime.inbox does
+            now_us = self.world.now_us
+            cost_us = self.entry_cost_us * isinstance(event.message, ABOUT_ENTRIES)
+            self.busy_until_us = max(self.busy_until_us, now_us) + cost_us
+            self.inbox.add(event)
+            self.later(self.busy_until_us - now_us, self._dequeue, event)
+
+    def _dequeue(self, event: Received) -> None:
+        self.inbox.discard(event)
+        self.event(event)
 
     def event(self, event: Event) -> None:
         """One step of the core."""
@@ -400,10 +425,19 @@ class Host:
                 while lane and isinstance(lane[0], PersistPromise | PersistEntry):
                     self.persisting.append(lane.popleft())  # type: ignore[arg-type]
                 self.lane_busy = True
-                delay_us = self.world.rng.randrange(50, self.persist_us)
+                delay_us = self.world.rng.randrange(50, self.persist_us) + self._fsync_late_us()
                 self.later(delay_us, self._persist, False)
             else:
                 self._carry_one(effect)
+
+    def _fsync_late_us(self) -> int:
+        """One slow fsync covers all Persists that wait when it begins, as in the real lane."""
+        self.batched -= len(self.persisting)
+        if self.batched >= 0 or not self.fsync_late_us:
+            return 0
+        self.batched = sum(isinstance(x, PersistPromise | PersistEntry) for x in self.lane)
+        self.world.load["slow_fsyncs"] += 1
+        return self.fsync_late_us
 
     def _persist(self, refused: bool) -> None:
         if self.store_full:
@@ -454,7 +488,9 @@ class Host:
         present = owner.md_up and owner.life == life and owner is not self
         if effect.succeeded_ms != NEVER and not self.world.dead(life):
             self.world.check.fail(f"(7) {life.boot_id} lives, but was said to have a successor")
-        if self.world.quirks.fence_agent and present:
+        self.world.load["fence_delays_over"] += not effect.delay_ms
+        if self.world.quirks.fence_agent and present and not effect.delay_ms:
+            owner.check_may_be_fenced()
             self.world.say(owner, "is powered off by a fence agent")
             self.world.load["hosts_fenced"] += 1
             owner.crash(power=True)
@@ -466,7 +502,7 @@ class Host:
             else:
                 self.event(Fenced(life, said.how, heard_ms))
                 self.world.check.confirmed_by_time(self, life)
-        elif self.world.fenced(life):
+        elif self.world.fenced(life) and not (self.outlives and effect.delay_ms):
             self.event(Fenced(life, "its process has let go of its lock", heard_ms))
         else:
             self.event(FenceWaits(life, "its process still holds its lock", heard_ms))

@@ -51,7 +51,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import array_scenes, retiming, scenes
+from tests.sim import array_scenes, hiccups, hosts, retiming, scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -651,6 +651,27 @@ PLANTED: dict[str, Planted] = {
         ((Evaluation, "too_early", lambda self, track, change: ""),),
         scenes.mix_of(scenes.erases, disks=3),
         "(3)",
+    ),
+    "fenced_without_delay": Planted(
+        ((Membership, "_delay_left_ms", lambda self, life: 0),),
+        lambda: hiccups.mix_with(hiccups.pause),
+        "needless fence",
+    ),
+    "fenced_for_a_routine_commit": Planted(
+        ((AppliedBy, "must_go", AppliedBy.is_late),),
+        lambda: hiccups.mix_with(hiccups.stalled_follower),
+        "needless fence",
+    ),
+    "slow_votes_are_not_awaited": Planted(
+        (
+            (Election, "_is_storing_vote", lambda self: False),
+            (Election, "counts_votes", lambda self: self.role == "candidate"),
+        ),
+        lambda: hiccups.mix_with(hiccups.slow_election),
+        "elections do not end",
+    ),
+    "heartbeats_queue_behind_entries": Planted(
+        ((hosts, "URGENT", ()),), lambda: hiccups.mix_with(hiccups.busy_takeover), "(9)"
     ),
     "never_hands_over_to_a_runner": Planted(
         ((Keeper, "_hand_over_to_a_runner", _never_hands_over),),

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.sim import witness_worlds
+from tests.sim import hiccups, witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.swarm import run_seed
 from tests.sim.witness_worlds import SHARE, witness_mix
@@ -57,6 +57,8 @@ LOAD_MIN = {
     "watchdog_resets": 0.05,
     "fenced_by_time": 0.1,
     "erased": 0.02,
+    "hiccups": 0.02,
+    "slow_fsyncs": 0.1,
     "admin_on_node": 0.2,
     "bitmaps_added": 0.05,
 }
@@ -75,7 +77,9 @@ class Result:
 
 
 def mix_of(seed):
-    return None if seed % SHARE else witness_mix(seed)
+    if seed % SHARE == 0:
+        return witness_mix(seed)
+    return None if seed % hiccups.SHARE else hiccups.hiccup_mix(seed)
 
 
 def one(seed: int) -> Result:

@@ -57,6 +57,8 @@ PER_NODE = 0.25
 """In how many seeds arrays are stopped and started on single nodes."""
 NO_BITMAP = 0.2
 """In how many seeds bitmaps are removed and added."""
+SLOW_STORES = 0.2
+"""In how many seeds state directories are slow at times."""
 WATCHDOGS = 0.2
 """In how many seeds the hosts have watchdogs."""
 
@@ -155,6 +157,7 @@ def random_mix(seed: int) -> Mix:
     quirks.stalls = late_rng.random() < 0.5
     if Random(f"timings {seed}").random() < retiming.SHARE:
         mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
+    mix.faults += ("store_slow",) * (Random(f"slow {seed}").random() < SLOW_STORES)
     _vary_arrays(mix, Random(seed * 69_069 + 11))
     return mix
 
@@ -302,6 +305,7 @@ class Run:
             full = self._other_roles(full)
         for host in world.hosts:
             host.store_full = False
+            host.fsync_late_us = host.entry_cost_us = 0
             host.holds_late_us = host.answers_late_us = 0
             self.reload(host, full)
             if host.frozen:

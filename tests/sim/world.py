@@ -122,6 +122,7 @@ class World:
         self.lives: dict[Life, Host] = {}
         self.dead_at_us: dict[Life, int] = {}
         self.fence_by_hand = False
+        self.must_stay_up = False  # no fault of this world justifies fencing a running host
         self.fence_slow_us = 0  # how long the providers take, at least
         self.acked_by_hand: set[Life] = set()
         self.make_core = core_factory
