@@ -119,6 +119,16 @@ class SyncPass:
     position_sectors: int  # checkpoint: complete and flushed below this. raid1: array sectors;
     # raid10: sectors of each device (md counts a raid10 resync in array sectors, so what is
     # written to superblocks is converted)
+    started_s: int = added(0)  # of a check or repair, in seconds since the epoch; 0: unknown
+
+
+@dataclass(frozen=True, slots=True)
+class CheckResult:
+    """A check or repair that ran to its end."""
+
+    kind: SyncKind
+    started_s: int
+    mismatched_sectors: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +201,7 @@ class ArrayState:
     started_on: tuple[NodeId, ...] = added(())  # if not empty, only these nodes may run it
     stopped_on: tuple[NodeId, ...] = added(())  # otherwise all nodes but these
     bitmap: BitmapMode = added(BitmapMode.INTERNAL)
+    last_check: CheckResult | None = added(None)
 
     def is_started_on(self, node: NodeId) -> bool:
         """Whether the node is meant to run it; `running` says whether it does."""
@@ -509,6 +520,7 @@ class EndLife:
 class BeginSync:
     array: ArrayId
     kind: SyncKind
+    now_s: int = added(0)  # the requester's wall clock, for the record of a check or repair
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from mdcluster.core.model import (
     ArrayState,
     BeginSync,
     Checkpoint,
+    CheckResult,
     EndSync,
     Member,
     MemberState,
@@ -69,7 +70,8 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     serial = state.last_serial + 1
     if change.kind in LOOKING:
         state = replace(state, mismatched_sectors=0)
-    return replace(state, sync=SyncPass(serial, change.kind, start), last_serial=serial)
+    sync = SyncPass(serial, change.kind, start, change.now_s)
+    return replace(state, sync=sync, last_serial=serial)
 
 
 def _why_no_pass(state: ArrayState, change: BeginSync) -> str:
@@ -127,6 +129,9 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
     if sync is None or sync.serial != change.serial:
         return f"{state.name}: cannot end sync {change.serial}, which is not running"
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
+    if sync.kind in LOOKING and sync.started_s:  # never at feature level 2
+        result = CheckResult(sync.kind, sync.started_s, ended.mismatched_sectors)
+        ended = replace(ended, last_check=result)
     if sync.kind is not SyncKind.RECOVER:
         kept = tuple(s for s in state.slots if not (s.dirty and s.life in change.slots))
         resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
