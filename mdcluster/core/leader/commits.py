@@ -56,6 +56,7 @@ from mdcluster.core.model import (
     ClusterChange,
     ClusterState,
     DeviceId,
+    EndLife,
     Entry,
     ForgetArray,
     Gone,
@@ -249,8 +250,7 @@ class Commits:
     def next(self, track: Track) -> None:
         """Begin with the next proposal of this entry, if nothing is under way."""
         while track.stage is Stage.IDLE and self._election.ready:
-            if track.reproject and track.committed is not None:
-                track.reproject = False
+            if track.reproject and track.committed is not None and not _commits_next(track):
                 self._project(track, track.committed)
                 return
             if not track.queue or len(track.open) >= OPEN_MAX:
@@ -443,6 +443,7 @@ class Commits:
             self._distribute(track)
             return
         track.stage, track.entry, track.refused = Stage.PROJECTING, entry, ""
+        track.reproject = False
         self._backoff(track, restart=True)
         self._write_superblocks(track)
 
@@ -675,6 +676,12 @@ class Commits:
                 self._send_apply(track, node)
             if track.released == track.committed.stamp:
                 self._send_release(track, node)
+
+
+def _commits_next(track: Track) -> bool:
+    """After a takeover every array drops the dead node, which writes its superblocks anyway."""
+    ends_life = bool(track.queue) and isinstance(track.queue[0].change, EndLife)
+    return ends_life and len(track.open) < OPEN_MAX
 
 
 def _comes_too_late(ask: Ask, track: Track) -> bool:
