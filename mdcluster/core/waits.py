@@ -23,6 +23,7 @@ class Cause(StrEnum):
     RUNNER = "runner"  # no node runs the array
     RELEASE = "release"  # an array is being given back
     HOLDS = "holds"  # a pass waits for nodes to hold their writes
+    SUSPENDED = "suspended"  # a suspended range has not moved for a long time
     CHANGE = "change"  # a pass waits for a change that goes first
     PACE = "pace"  # a pass is kept to its speed limit
     PASS = "pass"  # a pass does what is not copying
@@ -47,3 +48,4 @@ class Wait:
     text: str
     by: tuple[str, ...]
     ends: str
+    since_ms: int = 0  # for how long, if the core knows

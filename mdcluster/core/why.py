@@ -34,6 +34,7 @@ def waits(node: "Node") -> list[Wait]:
         out.append(no_writer(node))
     out.extend(_without_vote(node))
     out.extend(_other_files(node))
+    out.extend(_suspended(node, by))
     out.extend(node.upgrade.waiting())
     if writer not in (None, node.env.me.node):
         out.extend(_not_here(node, *by))
@@ -129,7 +130,7 @@ def _not_here(node: "Node", writer: str) -> Iterator[Wait]:
     me, left = node.env.me, node.departures.left
     if node.ledger.cluster.voter(me.node) is None:
         return
-    text = f"is not running on {node.env.name}; for the cause, run mdcadm --why on {writer}"
+    text = f"is not running on {node.env.name}; the writer {writer} knows the cause"
     for state in node.replica.states.values():
         absent = state.is_started_on(me.node) and me not in state.running
         if state.running and absent and state.uuid not in left:
@@ -208,6 +209,23 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
     if state.active and not state.running:
         ends = "a node can access enough members to start it"
         yield Wait(state.uuid, Cause.RUNNER, "is not running on any node", (), ends)
+
+
+def _suspended(node: "Node", writer: tuple[str, ...]) -> Iterator[Wait]:
+    """Resync windows that have stopped moving; one that moves delays a write only briefly."""
+    for array, lo, hi, age_ms in node.holds.suspended():
+        state = node.ledger.array(array)
+        if state is None or age_ms <= node.env.timing.suspect_ms:
+            continue
+        silent = node.membership.unsettled & {life.node for life in state.running}
+        names = tuple(sorted(map(node.env.name_of, silent)))
+        ends = "the writer has copied this range"
+        if names:
+            ends = f"{', '.join(names)} has answered or is fenced, and {ends}"
+        elif not writer:
+            ends = "a writer is elected and has copied this range"
+        text = f"writes to sectors {lo} to {hi - 1} are suspended for a resync"
+        yield Wait(array, Cause.SUSPENDED, text, names or writer, ends, age_ms)
 
 
 def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:

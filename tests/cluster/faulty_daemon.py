@@ -11,6 +11,7 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
 * ``slow-journal``: the same for every write to the journal.
 * ``cut``: while it is there, every message from a peer is dropped.
+* ``short-scan``: while it is there, a scan reads only the first two devices named to it.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 """
 
@@ -31,6 +32,8 @@ from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
+from mdcluster.members import registry
+from mdcluster.members.look import candidates
 from mdcluster.metadata import device
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 from mdcluster.runtime.loop import Runtime
@@ -150,6 +153,13 @@ def message_unless_cut(runtime, node, payload):
 
 
 _MESSAGE = Runtime.message
+
+
+def scanned(patterns: Any, hints: Any) -> tuple[str, ...]:
+    short = (RECORDER.directory / "short-scan").exists()
+    return candidates((), hints[:2]) if short else candidates(patterns, hints)
+
+
 _OPEN = device._open
 _APPEND = Store.append
 
@@ -159,5 +169,6 @@ if __name__ == "__main__":
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
+    setattr(registry, "candidates", scanned)  # noqa: B010
     RECORDER.note("start", at_s=time.time())
     sys.exit(main.main())

@@ -15,7 +15,7 @@ Rules of this file:
   whole, as if by an announcement older than any.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from mdcluster.core.effects import HoldRange
@@ -78,6 +78,7 @@ class Holds:
         self._announced: dict[ArrayId, _Announced] = {}
         self._ended: dict[ArrayId, int] = {}  # the last pass known to be over
         self._asked: dict[ArrayId, int] = {}  # HoldRange effects not yet answered
+        self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # lo, hi, since when
 
     def inherit(self, array: ArrayId) -> None:
         """md runs it since before this process began; all of it is held."""
@@ -122,7 +123,15 @@ class Holds:
 
     def _ask(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         self._asked[array] = self._asked.get(array, 0) + 1
+        if self._ranges.get(array, ())[:2] != (lo_sectors, hi_sectors):
+            self._ranges[array] = lo_sectors, hi_sectors, self._env.now_ms
         self._env.emit(HoldRange(array, lo_sectors, hi_sectors))
+
+    def suspended(self) -> Iterator[tuple[ArrayId, int, int, int]]:
+        """Array, start, end and age in ms of each range that is suspended here."""
+        for array, (lo, hi, since_ms) in sorted(self._ranges.items()):
+            if lo < hi and array in self._announced:
+                yield array, lo, hi, self._env.now_ms - since_ms
 
     def on_held(self, event: Held) -> None:
         """The driver has carried out a HoldRange (they complete in the order asked)."""
@@ -180,6 +189,7 @@ class Holds:
         """The array was stopped here: its md holds nothing any more."""
         self._announced.pop(array, None)
         self._asked.pop(array, None)
+        self._ranges.pop(array, None)
 
     def on_state(self, state: ArrayState) -> None:
         """A state that is released (all have applied it), or that stopped the array here.
