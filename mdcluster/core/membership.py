@@ -135,7 +135,10 @@ class Membership:
         """Known of those who talk all the time: the writer, and everybody to the writer."""
         if node == self._election.writer and self._election.heard_ms is not None:
             return self._election.heard_ms
-        return self.peers[node].last_ack_ms if node in self.peers else NEVER
+        peer = self.peers.get(node)
+        if peer is None:
+            return NEVER
+        return peer.last_ack_ms if peer.acked else peer.last_ack_ms - peer.absent_ms
 
     # --- beats: the writer ----------------------------------------------------------------
 
