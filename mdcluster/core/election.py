@@ -263,6 +263,11 @@ class Election:
             self._pre_votes.add(sender.node)
             self._check_pre_votes()
 
+    def could_win(self, cluster: ClusterState, voter: NodeId) -> bool:
+        """Whether the pre-votes so far, and this voter's, would elect this node in that set."""
+        enough = is_quorum(cluster, {*self._pre_votes, voter}, self._env.names)
+        return enough and may_vote(cluster, self._env.me.node, None)
+
     def _check_pre_votes(self) -> None:
         if is_quorum(self._ledger.cluster, self._pre_votes, self._env.names):
             self._stand(transfer=0)

@@ -52,7 +52,7 @@ def _round(cluster, number):
     began_s = time.monotonic()
     writer.freeze()
     survivor.until("writer_changed", node=survivor.name)
-    write_now(survivor.base / "run/nbd/r.sock", spread(1, 16, 1)[0])
+    write_now(survivor.base / "run/nbd/r.sock", spread(60, 1024, 1)[0])
     wrote_s = time.monotonic()
     survivor.until("sync_moved")
     synced_s = time.monotonic()

@@ -99,7 +99,7 @@ def one_after_the_other(scene):
 
 def vote_arrives_a_term_late(scene):
     def access(host, effect):
-        if not effect.fetch:
+        if not effect.record:
             return Storage.access(scene.storage, host, effect)
         del scene.storage.access
         scene.storage.records[host.node] = effect.record
@@ -112,7 +112,7 @@ def vote_arrives_a_term_late(scene):
 
 def promise_hangs_for_a_whole_term(scene):
     scene.restart_apart()
-    scene.hang_next(lambda effect: effect.fetch, 3)
+    scene.hang_next(lambda effect: effect.record, 3)
     yield 2.5
     writer = scene.writer()
     writer.deliver(PersistFailed("scene"))
@@ -158,6 +158,14 @@ def host_leaves_while_it_is_lost(scene):
     yield 3
     scene.expect(scene.writer(), "the hosts keep their quorum")
     scene.first.deliver(LinesChanged(scene.first.lines, scene.first.lines_digest))
+
+
+def retired_behind_its_back(scene):
+    absent = scene.others[0]
+    scene.isolate(absent)
+    scene.witnesses.configure(None)
+    yield 5
+    scene.expect(absent.store.promise.term == scene.first.gate[0], "it starts no campaign")
 
 
 def waived_peer_returns_and_is_cut_off(scene):
@@ -255,6 +263,11 @@ BUGS = {
     ),
     "voters_change_beyond_reach": Planted(
         ((WitnessSetup, "in_reach", lambda *_: True),), mix_of(host_leaves_while_it_is_lost), "(9)"
+    ),
+    "a_retired_witness_invites_campaigns": Planted(
+        ((WitnessVoter, "_is_outvoted", lambda *_: False),),
+        mix_of(retired_behind_its_back, hosts=3, setup=lambda run: with_witness(run, True)),
+        "(9)",
     ),
     "waiver_outlasts_the_return": Planted(
         ((Waiver, "_is_over", lambda _: False),),

@@ -16,7 +16,7 @@ from mdcluster.core.effects import AccessWitness
 from mdcluster.core.election import Role
 from mdcluster.core.events import WitnessAccessed
 from mdcluster.core.messages import PreVoteReply, ReplicateAck, Vote
-from mdcluster.core.model import Entry, Life, NodeId
+from mdcluster.core.model import ClusterState, Entry, Life, NodeId
 from mdcluster.core.quorum.records import Snapshot, WitnessRecord
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ class Link:
     intent: Intent | None = None  # of the latest access
     began_ms: int = 0
     busy: bool = False
+    fetch: bool = False  # the latest access reads the snapshot too
     error: str = ""
     slow: bool = False  # the last access took too long to sustain a lease
     lease_until_ms: int = 0  # claimed there and not yet released
@@ -81,8 +82,9 @@ class WitnessVoter:
             self._env.after((TIMER,), self._env.timing.heartbeat_ms)
         if not link.busy and self._is_due(link, intent := self._intent()):
             link.intent, link.began_ms, link.busy = intent, self._env.now_ms, True
-            record, fetch = self._record(link, intent), intent.role is Role.CANDIDATE
-            self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), fetch))
+            free = intent.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
+            record, link.fetch = self._record(link, intent), free or intent.role is Role.CANDIDATE
+            self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), link.fetch))
 
     def _intent(self) -> Intent:
         election, ledger = self._node.election, self._node.ledger
@@ -159,9 +161,18 @@ class WitnessVoter:
     def _has_rival(link: Link, term: int) -> bool:
         return any(record.term >= term for record, _ in link.seen.values())
 
+    def _is_outvoted(self, ev: WitnessAccessed) -> bool:
+        """Under a newer voter set. Else a removed node would raise its term without end."""
+        return any(
+            isinstance(entry.state, ClusterState)
+            and entry.stamp > self._node.ledger.stamp(entry.key)
+            and not self._node.election.could_win(entry.state, ev.witness)
+            for entry in (ev.snapshot.entries if ev.snapshot else ())
+        )
+
     def _pre_vote(self, link: Link, ev: WitnessAccessed) -> None:
         ledger = self._node.ledger
-        if self._lease_holder(link) is not None:
+        if not link.fetch or self._lease_holder(link) is not None or self._is_outvoted(ev):
             return
         if self._highest_term(ev) > ledger.term:
             ledger.enter(self._highest_term(ev), None)
