@@ -103,6 +103,7 @@ tools: ## the tools that tests compare with: installed if root, named if not
 vm-tools: ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \
 		dmsetup:dmsetup mke2fs:e2fsprogs setpriv:util-linux mdadm:mdadm udevadm:udev systemctl:systemd \
+		/usr/lib/ocf/resource.d/heartbeat/Raid1:resource-agents \
 		mkfs.ocfs2:ocfs2-tools iscsistart:open-iscsi fence_dummy:fence-agents
 
 $(READY): setup.cfg pyproject.toml

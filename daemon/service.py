@@ -25,6 +25,7 @@ from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_id, group_warnings
 from mdcluster.control.server import ControlServer
+from mdcluster.control.verbs import Scope
 from mdcluster.core.events import (
     LimitsChanged,
     Line,
@@ -447,7 +448,12 @@ class Service:
             version=VERSION,
         )
         handler = Handler(
-            runtime, node.view, Requests(members, view), around, view, journal.waiting
+            runtime,
+            node.view,
+            Requests(members, view, scope=Scope(self._settings.policy.stop)),
+            around,
+            view,
+            journal.waiting,
         )
         runtime.inquiry.local_waits = handler.local_waits
         entries = node.ledger.entries.values()

@@ -40,7 +40,7 @@ from mdcluster.control.verbs import (
     Verb,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.tools.assembly import Assembly
+from mdcluster.tools.assembly import Assembly, scope_of
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import NODE_ACTIONS, Command, Step
 from mdcluster.tools.cli.options import Mode
@@ -156,10 +156,8 @@ class Changer:
         """mdadm's words (Grow.c); a size is told as the array has it in the end."""
         self._check_level()
         if self._command.has("bitmap"):
-            name = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail).name
-            raise RefusedError(
-                Verb.GROW, Reason(Code.CONFLICT, f"bitmap already present on {device_of(name)}")
-            )
+            self._set_bitmap(values.bitmap(self._command.given["bitmap"]))
+            return 0
         args = grow_args(self._command)
         reply = self._send(Verb.GROW, args)
         device = device_of(args.array)
@@ -243,6 +241,7 @@ class Changer:
             self._command.has("force"),
             run or self._command.has("run"),
             self._command.has("readonly") and self._command.mode is Mode.ASSEMBLE,
+            scope=scope_of(self._command),
         )
         reply = self._send(Verb.ASSEMBLE, args)
         self._done(Verb.ASSEMBLE, reply, self._started(array, reply), array=array)
@@ -341,10 +340,20 @@ class Changer:
         words = {step.place: step.device for step in self._command.steps}
         return words.get(place, place)
 
+    def _set_bitmap(self, kind: str) -> None:
+        """As in mdadm, asking for the present state is an error."""
+        array = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail)
+        device = device_of(array.name)
+        if (array.bitmap is None) == (kind == "none"):
+            found = "no bitmap found" if array.bitmap is None else "bitmap already present"
+            raise RefusedError(Verb.GROW, Reason(Code.CONFLICT, f"{found} on {device}"))
+        args = GrowArgs(proposal(), array.name, bitmap=kind)
+        self._change(Verb.GROW, args, f"bitmap of {device} set to {kind}", array=array.name)
+
     def _stop(self, array: str) -> None:
-        self._change(
-            Verb.STOP, StopArgs(proposal(), array), f"stopped {device_of(array)}", array=array
-        )
+        args = StopArgs(proposal(), array, scope_of(self._command))
+        where = " on this node" * self._command.has("local")
+        self._change(Verb.STOP, args, f"stopped {device_of(array)}{where}", array=array)
 
     def _still(self, word: str, array: str) -> None:
         """mdadm says nothing where it is done (Manage_ro)."""
@@ -473,7 +482,7 @@ def create_args(command: Command) -> CreateArgs:
         layout=layout,
         chunk_sectors=values.chunk_sectors(given["chunk"]) if "chunk" in given else None,
         size_sectors=values.device_sectors(given["size"]) if "size" in given else None,
-        bitmap=values.bitmap(given.get("bitmap", "internal")),
+        bitmap=values.bitmap_of(given),
         bitmap_chunk_sectors=values.bitmap_chunk_sectors(bitmap_chunk) if bitmap_chunk else None,
         uuid=values.uuid(given["uuid"]) if "uuid" in given else None,
         assume_clean=command.has("assume-clean"),

@@ -11,7 +11,7 @@ from itertools import islice
 
 from mdcluster.control.arrays import ArrayBrief, ArrayList
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.control.verbs import NoArgs, Scope, Verb
 from mdcluster.tools import mdadmconf
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
@@ -31,8 +31,12 @@ class Assembly:
         self._binding = self._config not in (None, *mdadmconf.NO_FILES)
 
     @cached_property
+    def _listing(self) -> ArrayList:
+        return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList)
+
+    @property
     def _arrays(self) -> Sequence[ArrayBrief]:
-        return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+        return self._listing.arrays
 
     @cached_property
     def _lines(self) -> list[ArrayLine]:
@@ -55,7 +59,8 @@ class Assembly:
             none = f"No arrays of the cluster found in config file {self._config}"
         if not found:
             raise values.UsageError(none, 1)
-        return [array.name for array in found if not array.active]
+        local = (scope_of(command) or self._listing.default_scope) == Scope.NODE
+        return [a.name for a in found if not a.active or (local and a.stopped_here)]
 
     def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
         """The array's name in the cluster, and the only members it may use (empty: any)."""
@@ -105,6 +110,12 @@ class Assembly:
                 f"{self._config or 'mdadm.conf'} allows; check DEVICE and devices="
             )
         return tuple(sorted(paths))
+
+
+def scope_of(command: Command) -> Scope | None:
+    if command.has("local"):
+        return Scope.NODE
+    return Scope.CLUSTER if command.has("all-nodes") else None
 
 
 def _refused(text: str) -> RefusedError:

@@ -59,7 +59,9 @@ def enough(array: ArrayDetail) -> bool:
 
 
 def test_code(array: ArrayDetail) -> int:
-    """Exit code of --test: 0 all there, 1 degraded, 2 not usable."""
+    """Exit code of --test: 0 all there, 1 degraded, 2 not usable, 4 absent from this node."""
+    if array.stopped_here:
+        return 4
     if array.state is ArrayWord.INACTIVE or not enough(array):
         return 2
     return 0 if all(available(array)) else 1
@@ -181,6 +183,8 @@ def _names(array: ArrayDetail) -> Iterator[str]:
     yield _row("Events", array.events)
     if array.running:
         yield _row("Running On", printable(", ".join(array.running)))
+    if array.stopped_here:
+        yield _row("This Node", "stopped")
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
     if array.mismatched_sectors:

@@ -60,6 +60,7 @@ class Policy:
     """What goes when one node alone cannot write a member: ``fail`` it, or ``leave`` (the node)."""
 
     local_fault: str = "fail"
+    stop: str = "cluster"  # or "node": where plain --stop and --assemble act
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +267,7 @@ _SECTIONS: dict[str, _Checks] = {
     "timing": {f.name: _integer(*limits(f.name)) for f in fields(Timing)},
     "paths": {f.name: _path for f in fields(Paths)},
     "driver": {"kind": _choice("embedded", "kernel"), "members": _globs},
-    "policy": {"local_fault": _choice("fail", "leave")},
+    "policy": {"local_fault": _choice("fail", "leave"), "stop": _choice("cluster", "node")},
     "resync": {
         "speed_max_kib": _integer(0, SPEED_KIB_MAX),
         "window_min_kib": _integer(*WINDOW_KIB_LIMITS),

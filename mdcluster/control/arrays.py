@@ -41,12 +41,14 @@ class ArrayBrief(NamedTuple):
     running: int = 0
     degraded: int = 0
     set_name: str = ""
+    stopped_here: bool = False  # as in ArrayDetail
 
 
 class ArrayList(NamedTuple):
     """All arrays of the cluster."""
 
     arrays: tuple[ArrayBrief, ...]
+    default_scope: str = "cluster"  # of assemble and stop on this node
 
 
 class MemberWord(StrEnum):
@@ -154,6 +156,7 @@ class ArrayDetail(NamedTuple):
     readonly: bool = False
     paused_s: int = 0
     nbd_uri: str = ""  # of an embedded array that runs on this node
+    stopped_here: bool = False  # by a stop or start on single nodes
 
 
 class MdstatArray(NamedTuple):

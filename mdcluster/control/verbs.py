@@ -133,6 +133,13 @@ class ReleaseArgs(NamedTuple):
     force: bool = False
 
 
+class Scope(StrEnum):
+    """Where an array is started or stopped. If none is given, `[policy] stop` decides."""
+
+    CLUSTER = "cluster"
+    NODE = "node"
+
+
 class AssembleArgs(NamedTuple):
     """devices: take these only (empty: as found). uuid: refuse if the array has another one.
 
@@ -147,13 +154,15 @@ class AssembleArgs(NamedTuple):
     force: bool = False
     run: bool = False
     readonly: bool = False
+    scope: Scope | None = None
 
 
 class StopArgs(NamedTuple):
-    """The array stops on all nodes; or is forgotten, as no node finds a member of it any more."""
+    """The array stops; or is forgotten, as no node finds a member of it any more."""
 
     proposal: str
     array: str
+    scope: Scope | None = None
 
 
 class StillArgs(NamedTuple):
@@ -192,6 +201,7 @@ class GrowArgs(NamedTuple):
     size_max: bool = False
     devices: tuple[str, ...] = ()
     force: bool = False
+    bitmap: str | None = None  # "internal" or "none", instead of any other change
 
 
 class MemberArgs(NamedTuple):

@@ -48,6 +48,7 @@ from mdcluster.core.model import (
     ReleaseArray,
     RemoveMember,
     ReplaceMember,
+    SetBitmap,
     SetPaused,
     SetRaidDisks,
     SetReadonly,
@@ -283,6 +284,10 @@ def grow(
     What is so already, since it was asked for before and cut short, is left out."""
     state = find_array(arrays, args.array)
     asked = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
+    if args.bitmap is not None:
+        if any(asked) or args.devices:
+            raise RequestError("a bitmap change cannot be combined with other changes")
+        return (Wish(SetBitmap(state.uuid, wants_bitmap(args.bitmap))),)
     if sum(asked) != 1:
         raise RequestError(
             "cannot change component size at the same time as other changes: give either a number "
@@ -301,6 +306,12 @@ def grow(
     shape = Wish(SetRaidDisks(state.uuid, args.raid_disks), args.force)
     in_use = sum(member.role >= 0 for member in state.members)
     return (shape, *wishes) if in_use < state.raid_disks else (*wishes, shape)
+
+
+def wants_bitmap(kind: str) -> bool:
+    if kind not in ("internal", "none"):
+        raise RequestError(f"unknown bitmap {shown(kind)}; use internal or none")
+    return kind == "internal"
 
 
 def _was_added(args: GrowArgs, state: ArrayState, seen: Look | None) -> bool:

@@ -35,7 +35,7 @@ from mdcluster.metadata.layout import (
     plan_layout,
 )
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.requests.build import Looks, NewUuid, Wish, look_at
+from mdcluster.requests.build import Looks, NewUuid, Wish, look_at, wants_bitmap
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import shown, uuid_in
 
@@ -109,6 +109,7 @@ def create(
         assume_clean=args.assume_clean,
         now_s=now_s,
         set_name=args.set_name,
+        bitmap=wants_bitmap(args.bitmap),
     )
     return Wish(change, force)
 
@@ -116,11 +117,6 @@ def create(
 def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> None:
     problem = name_problem(name)
     problem = problem or taken(name, arrays)
-    if args.bitmap != "internal":
-        problem = (
-            f"bitmap {shown(args.bitmap)}: cluster arrays have an internal write-intent bitmap "
-            "for each node; omit --bitmap, or use internal"
-        )
     wanted = args.raid_disks + args.spare_disks
     if not 0 <= args.spare_disks <= MEMBERS_MAX:
         problem = f"{args.spare_disks} spare devices; expected 0 to {MEMBERS_MAX}"

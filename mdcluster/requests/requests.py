@@ -19,6 +19,7 @@ from mdcluster.control.verbs import (
     NodeArgs,
     ReleaseArgs,
     ReplaceArgs,
+    Scope,
     StillArgs,
     StopArgs,
     Verb,
@@ -40,6 +41,7 @@ from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, shown, with_paths
+from mdcluster.requests.scope import scoped
 from mdcluster.requests.views import alive, names_of, states_of
 
 
@@ -71,7 +73,10 @@ class Requests:
         devices: DeviceLook,
         view: Callable[[], NodeView],
         now_s: Callable[[], int] = lambda: int(time.time()),
+        *,
+        scope: Scope = Scope.CLUSTER,
     ) -> None:
+        self.scope = scope
         self._devices = devices
         self._view = view
         self._now_s = now_s
@@ -91,10 +96,12 @@ class Requests:
         if isinstance(args, AssembleArgs):
             looks = await self._devices.look(build.devices_named(args))
             await self._refuse_copies(looks.values())
-            return (build.assemble(args, states_of(self._view()), looks),)
+            start = build.assemble(args, states_of(self._view()), looks)
+            return (scoped(start, args.scope or self.scope, self._view()),)
         if isinstance(args, StopArgs):
             wish = build.forget if verb is Verb.FORGET else build.stop
-            return (wish(args, states_of(self._view())),)
+            view = self._view()
+            return (scoped(wish(args, states_of(view)), args.scope or self.scope, view),)
         if isinstance(args, StillArgs):
             return (build.still(verb, args, states_of(self._view()), self._now_s()),)
         if isinstance(args, ActionArgs):

@@ -35,6 +35,7 @@ from mdcluster.control.status import (
     WhyData,
     WitnessInfo,
 )
+from mdcluster.control.verbs import Scope
 from mdcluster.core.features import FIRST_LEVEL
 from mdcluster.core.ledger import votes_of
 from mdcluster.core.membership import WRITABLE
@@ -62,6 +63,7 @@ from mdcluster.md.driver import ArrayStatus
 from mdcluster.members.registry import Owned
 from mdcluster.mesh.roster import LinkStatus
 from mdcluster.metadata import bitmap
+from mdcluster.requests.scope import is_stopped_here
 from mdcluster.requests.speed import Speeds
 
 WRITER = "writer"
@@ -283,7 +285,7 @@ def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
 # --- arrays --------------------------------------------------------------------------------------
 
 
-def arrays(view: NodeView) -> ArrayList:
+def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
     """One line an array."""
     return ArrayList(
         tuple(
@@ -296,9 +298,11 @@ def arrays(view: NodeView) -> ArrayList:
                 running=len(state.running),
                 degraded=state.degraded,
                 set_name=state.set_name,
+                stopped_here=is_stopped_here(view, state, scope),
             )
             for state in states_of(view)
-        )
+        ),
+        scope.value,
     )
 
 
@@ -417,7 +421,9 @@ def _word(state: ArrayState, here: Here) -> ArrayWord:
     return ArrayWord.ACTIVE if writing or state.resync_sectors is not None else ArrayWord.CLEAN
 
 
-def _bitmap(state: ArrayState) -> BitmapInfo:
+def _bitmap(state: ArrayState) -> BitmapInfo | None:
+    if not state.writes_bitmap:
+        return None
     return BitmapInfo(
         chunk_sectors=state.bitmap_chunk_sectors,
         chunks=bitmap.chunk_count(array_size_sectors(state), state.bitmap_chunk_sectors),

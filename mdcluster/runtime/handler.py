@@ -44,7 +44,9 @@ from mdcluster.core.model import (
     ArrayState,
     MarkMembers,
     NodeId,
+    SetBitmap,
     Stamp,
+    StartArray,
 )
 from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.view import NodeView
@@ -58,6 +60,7 @@ from mdcluster.requests import RequestError, Requests, Wish, plan, views
 from mdcluster.requests.build import KEYWORDS
 from mdcluster.requests.differences import Names
 from mdcluster.requests.names import find_array, find_nodes, shown, with_paths
+from mdcluster.requests.scope import is_stopped_here
 from mdcluster.requests.speed import Speeds
 from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
@@ -71,6 +74,8 @@ LOOK_SHARE: Final = 0.02
 """The share of the event loop's time that dating the waits may take."""
 LOOK_S: Final = 0.1
 """How soon after something has happened it is looked what that means."""
+FOLLOW_UP_S = 20.0
+"""How long a command waits for a commit that the writer adds to it."""
 PROGRESS_S: Final = 0.25
 """How often `wait` looks and tells."""
 
@@ -152,7 +157,7 @@ class Handler:
                 status = views.status(view, here, self._around.version)
                 return self._around.with_mesh(status)._replace(waiting=self._waiting(view))
             case Verb.ARRAYS:
-                return views.arrays(view)
+                return views.arrays(view, self._requests.scope)
             case Verb.MDSTAT:
                 return views.mdstat(view, here, self._speeds)
             case _:
@@ -164,7 +169,13 @@ class Handler:
         view, registry = self._brief(), self._around.registry
         here = views.Here(boottime_ms(), registry.paths, registry.numbers)
         views.note_progress(view, self._speeds, here.now_ms)
-        return views.mdstat(view, here, self._speeds)
+        # Resource agents take a line in /proc/mdstat for an array that runs on this host.
+        hidden = {state.uuid for state in views.states_of(view) if self._stopped_here(state)}
+        arrays = views.mdstat(view, here, self._speeds).arrays
+        return MdstatData(tuple(array for array in arrays if array.uuid not in hidden))
+
+    def _stopped_here(self, state: ArrayState) -> bool:
+        return is_stopped_here(self._brief(), state, self._requests.scope)
 
     def _waiting(self, view: NodeView) -> tuple[Waiting, ...]:
         return self._why(view).waiting
@@ -202,6 +213,7 @@ class Handler:
         views.note_progress(view, self._speeds, here.now_ms)
         waiting = tuple(w for w in self._waiting(view) if w.subject == state.name)
         detail = views.detail(view, here, state, self._speeds)
+        detail = detail._replace(stopped_here=self._stopped_here(state))
         sink.done("", detail._replace(waiting=waiting))
 
     async def _wait(self, state: ArrayState, sink: ReplySink) -> None:
@@ -420,6 +432,7 @@ class Handler:
         wishes = await self._meant(verb, args, proposal)
         if len(wishes) > 1 and not retried:
             await self._all_possible(proposal, wishes, sink)
+        stopped = {s.uuid for s in views.states_of(self._brief()) if self._stopped_here(s)}
         # A client that goes leaves nothing half done: what was begun goes on.
         each = asyncio.create_task(self._each(proposal, wishes, sink))
         self._going_on.add(each)
@@ -427,8 +440,31 @@ class Handler:
         answer = await asyncio.shield(each)
         if answer is not None and answer.state == "refused":
             raise RequestError(answer.text)
+        for wish in wishes:
+            await self._follow_up(wish, stopped)
         await self._around.shown()
         sink.done(answer.text if answer is not None else "", self._outcome(args, wishes))
+
+    async def _follow_up(self, wish: Wish, was_stopped: set[ArrayId]) -> None:
+        """Wait for the second commit: this node joins the array, or a new bitmap is trusted."""
+        change, me = wish.change, self._brief().me
+        if isinstance(change, SetBitmap):
+            await self._reaches(change.array, lambda state: state.trusts_bitmap == change.on)
+        elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
+            joined = await self._reaches(change.array, lambda state: me in state.running)
+            if change.node and not joined:
+                cause = f"{self._array(change.array).name} does not run on this node yet"
+                hint = "it will start when it can: see mdcadm --why, or cancel with --stop --local"
+                raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
+
+    async def _reaches(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
+        """Whether the state applied on this node gets there within FOLLOW_UP_S."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FOLLOW_UP_S):
+                while not any(s.uuid == array and reached(s) for s in self._brief().states):
+                    await self._news()
+                return True
+        return False
 
     async def _all_possible(self, proposal: str, wishes: tuple[Wish, ...], sink: ReplySink) -> None:
         """Or none is made: the first would stand alone if the last is refused."""

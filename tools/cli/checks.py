@@ -46,6 +46,7 @@ def check(command: Command) -> None:
     """:class:`UsageError` says why the cluster refuses it, or what is missing or contradicts."""
     _check_refused(command)
     _check_formats(command)
+    _check_scope(command)
     if command.array:
         command.array = values.array_name(command.array)
     _BY_MODE[command.mode](command)
@@ -58,6 +59,20 @@ def _check_refused(command: Command) -> None:
         why = OPTIONS[name].refusal(mode) if name in OPTIONS else ""
         if why:
             raise UsageError(f"--{name} is not supported for cluster arrays: {why}", REFUSED_EXIT)
+
+
+def _check_scope(command: Command) -> None:
+    """Ignoring --local would change all nodes when one was meant."""
+    given = [name for name in ("local", "all-nodes") if command.has(name)]
+    if len(given) > 1:
+        raise UsageError("--local and --all-nodes contradict each other: give one of them")
+    if not given or command.mode is Mode.ASSEMBLE:
+        return
+    actions = {step.action for step in command.steps}
+    actions |= {"stop", "run", "readonly", "readwrite"} & set(command.given)
+    others = actions - {"stop", "run", "wait", "wait-clean"}
+    if command.mode not in (Mode.MISC, Mode.MANAGE) or others or not actions & {"stop", "run"}:
+        raise UsageError(f"--{given[0]} is only meaningful with --assemble, --run or --stop")
 
 
 def _check_formats(command: Command) -> None:
@@ -172,7 +187,7 @@ def _check_create_values(given: dict[str, str]) -> None:
             check(given[name])
     if "nodes" in given and given.get("bitmap") != "clustered":
         raise UsageError("--nodes argument only compatible with --bitmap=clustered", 1)
-    if given.get("bitmap") == "none" and "bitmap-chunk" in given:
+    if values.bitmap_of(given) == "none" and "bitmap-chunk" in given:
         raise UsageError("--bitmap=none and --bitmap-chunk contradict each other: give one of them")
 
 
@@ -282,12 +297,7 @@ def _check_grow_bitmap(command: Command) -> None:
         raise UsageError(
             "--bitmap changes cannot be used with other geometry changes in --grow mode", 1
         )
-    if values.bitmap(command.given["bitmap"]) == "none":
-        raise UsageError(
-            "--bitmap=none is not supported for cluster arrays: the resync after a node failure "
-            "needs that node's bitmap",
-            REFUSED_EXIT,
-        )
+    values.bitmap(command.given["bitmap"])
 
 
 def _no_doubles(devices: Sequence[str]) -> None:

@@ -146,9 +146,12 @@ _OWN_CHANGES: Final = (
 )
 
 _CHANGES: Final = (
-    Option("stop", "stop an array on all nodes", kind=Kind.ACTION, sets=Mode.MISC, letter="S",
+    Option("stop", "stop an array; see --local", kind=Kind.ACTION, sets=Mode.MISC, letter="S",
            modes=(*_MISC, *_MANAGE), standing=_CLUSTER,
            why="with --scan: all arrays of the cluster"),
+    Option("local", "stop or assemble on this node only", kind=Kind.ANY, standing=_OWN),
+    Option("all-nodes", "stop or assemble on all nodes (the default unless the policy says node)",
+           kind=Kind.ANY, standing=_OWN),
     Option("run", "start even if degraded; create without confirmation", kind=Kind.ACTION,
            sets=Mode.MISC, letter="R", standing=_CLUSTER,
            modes=(*_MADE, *_ASSEMBLE, *_MANAGE, *_MISC, *_INCREMENTAL)),
@@ -244,10 +247,10 @@ _SHAPES: Final = (
            refused={Mode.GROW: "the added space is always resynced"}),
     Option("write-zeroes", "write zeroes instead of the initial resync", modes=_CREATE,
            standing=_REFUSED, why="the writer initializes members by a resync"),
-    Option("bitmap", "internal (default) or clustered (the same)", "KIND", letter="b",
+    Option("bitmap", "internal (default), clustered (the same) or none", "KIND", letter="b",
            modes=(*_SHAPE, *_ASSEMBLE), standing=_DIFFERS,
-           why="every node has its own bitmap on each member; with --grow, internal and clustered "
-           "report that a bitmap is already present, and none is refused"),
+           why="every node has its own bitmap on each member; with none, the crash of any "
+           "node is followed by a full resync"),
     Option("bitmap-chunk", "amount of data covered by one bitmap bit", "SIZE", modes=_SHAPE,
            standing=_DIFFERS, why="the default is smaller than in mdadm",
            refused={Mode.GROW: "the bitmap chunk size cannot be changed"}),
@@ -257,8 +260,8 @@ _SHAPES: Final = (
            why=_RAID5),
     Option("consistency-policy", "resync, bitmap, journal or ppl", "POLICY", letter="k",
            modes=(*_CREATE, *_GROW), standing=_DIFFERS,
-           why="only bitmap is supported",
-           refused={Mode.GROW: "cluster arrays always have bitmaps"}),
+           why="only bitmap and resync (the same as --bitmap=none) are supported",
+           refused={Mode.GROW: "use --bitmap=none or --bitmap=internal"}),
     Option("logical-block-size", "logical block size in bytes", "BYTES", modes=_CREATE,
            standing=_REFUSED, why="cluster superblocks do not store it"),
     Option("nodes", "number of nodes with a bitmap", "N", modes=(*_CREATE, *_ASSEMBLE, *_GROW),

@@ -208,11 +208,21 @@ def data_offset(text: str) -> int:
 
 
 def consistency_policy(text: str) -> None:
-    """``bitmap``: what every array of the cluster has."""
-    if text in ("resync", "journal", "ppl"):
+    """``bitmap``, or ``resync`` for an array without one."""
+    if text in ("journal", "ppl"):
         raise UsageError(f"consistency policy {text} cannot be shared by nodes: use bitmap")
-    if text != "bitmap":
-        raise UsageError(f"Invalid consistency policy: {text}; expected bitmap")
+    if text not in ("bitmap", "resync"):
+        raise UsageError(f"Invalid consistency policy: {text}; expected bitmap or resync")
+
+
+def bitmap_of(given: dict[str, str]) -> str:
+    """The bitmap that --bitmap and --consistency-policy ask for together."""
+    policy = given.get("consistency-policy")
+    implied = "none" if policy == "resync" else "internal"
+    kind = bitmap(given.get("bitmap", implied))
+    if policy and kind != implied:
+        raise UsageError(f"--bitmap={kind} contradicts --consistency-policy={policy}: give one")
+    return kind
 
 
 def is_short(text: str) -> bool:

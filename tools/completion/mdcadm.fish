@@ -21,7 +21,9 @@ complete -c mdcadm -l history -d 'print past events, oldest first'
 complete -c mdcadm -l kinds -d 'only these kinds of events' -r
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
 complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
-complete -c mdcadm -l stop -d 'stop an array on all nodes'
+complete -c mdcadm -l stop -d 'stop an array; see --local'
+complete -c mdcadm -l local -d 'stop or assemble on this node only'
+complete -c mdcadm -l all-nodes -d 'stop or assemble on all nodes (the default unless the policy says node)'
 complete -c mdcadm -l run -d 'start even if degraded; create without confirmation'
 complete -c mdcadm -l readonly -d 'make an array read-only'
 complete -c mdcadm -l readwrite -d 'make an array writable'
@@ -54,7 +56,7 @@ complete -c mdcadm -l layout -d 'layout of raid10 - n2, n3, ...' -x -a 'n2'
 complete -c mdcadm -l size -d 'space used on each device, in KiB or with K, M, G, T' -r
 complete -c mdcadm -l data-offset -d 'where data begins on each device' -r
 complete -c mdcadm -l assume-clean -d 'skip the initial resync - the members are identical'
-complete -c mdcadm -l bitmap -d 'internal (default) or clustered (the same)' -x -a 'internal clustered none'
+complete -c mdcadm -l bitmap -d 'internal (default), clustered (the same) or none' -x -a 'internal clustered none'
 complete -c mdcadm -l bitmap-chunk -d 'amount of data covered by one bitmap bit' -r
 complete -c mdcadm -l consistency-policy -d 'resync, bitmap, journal or ppl' -x -a 'bitmap'
 complete -c mdcadm -l nodes -d 'number of nodes with a bitmap' -r

@@ -176,11 +176,10 @@ class KernelArray(KernelMembers):
     def _move_bitmap(self, location: str) -> None:
         """md refuses that while frozen (md-bitmap.c, location_store); sync_max bars any copying."""
         self.keep_spares()
+        self.claim_sync()
         with self.balanced():
-            self.retry(partial(self.dir.write, "sync_min", 0))
-            self.retry(partial(self.dir.write, "sync_max", 0))
             try:
-                self.dir.write("sync_action", "idle")
+                self.start_action("idle")
                 self.retry(partial(self.dir.write, "bitmap/location", location))
             finally:
                 self.freeze()

@@ -59,6 +59,7 @@ class VmCluster:
         *,
         spectators: Iterable[str] = (),
         policy: str = "fail",
+        stop: str = "",
         watchdog_ms: int = 0,
     ) -> None:
         """settings: more of mdcluster.toml. watchdog_ms: fenced by softdog, not by the agent."""
@@ -66,6 +67,7 @@ class VmCluster:
         self._watchdog_ms = watchdog_ms
         self._settings = settings
         self._policy = policy
+        self._stop_line = f'stop = "{stop}"\n' if stop else ""
         self._spectators = set(spectators)
         self.daemons: dict[str, GuestProcess] = {}
         self._clients: dict[str, Client] = {}
@@ -84,7 +86,7 @@ class VmCluster:
         guest.write_text(
             "/etc/mdcluster.toml",
             '[driver]\nkind = "kernel"\n'
-            f'[timing]\n{spans}[policy]\nlocal_fault = "{self._policy}"\n'
+            f'[timing]\n{spans}[policy]\nlocal_fault = "{self._policy}"\n{self._stop_line}'
             f'[log]\nformat = "json"\n{self._settings}{self._fencing()}',
         )
         guest.run("sync")

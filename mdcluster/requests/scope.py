@@ -1,0 +1,31 @@
+"""Whether a start or stop is for this node or for the cluster. Pure."""
+
+from dataclasses import replace
+
+from mdcluster.control.verbs import Scope
+from mdcluster.core.model import ArrayState, StartArray, StopArray
+from mdcluster.core.view import NodeView
+from mdcluster.requests.build import Wish
+from mdcluster.requests.errors import RequestError
+
+
+def scoped(wish: Wish, scope: Scope, view: NodeView) -> Wish:
+    """The start or stop, limited to this node if the scope says so."""
+    if scope is Scope.CLUSTER or not isinstance(wish.change, StartArray | StopArray):
+        return wish
+    if not _is_data_node(view):
+        raise RequestError(
+            f"cannot start or stop an array on {view.name} alone: it is not a voter that runs "
+            "arrays; run the command on such a node, or give --all-nodes"
+        )
+    return replace(wish, change=replace(wish.change, node=view.me.node))
+
+
+def is_stopped_here(view: NodeView, state: ArrayState, default: Scope) -> bool:
+    """Whether the array counts as absent from this host, as after mdadm's --stop."""
+    per_node = state.active or default is Scope.NODE
+    return per_node and _is_data_node(view) and not state.is_started_on(view.me.node)
+
+
+def _is_data_node(view: NodeView) -> bool:
+    return view.cluster.voter(view.me.node) is not None

@@ -1,0 +1,97 @@
+"""--stop --local, --assemble --local and --bitmap=none, through mdcadm and real daemons."""
+
+import pytest
+
+from tests.blocks import BLOCK_BYTES, spread
+from tests.cluster.images import assert_holds, assert_identical, fill_with_noise, superblock
+from tests.cluster.proof import FAST, PACED, ProofCluster
+from tests.cluster.test_adoption import done, mdcadm
+from tests.cluster.workload import Workload
+from tests.nbd_client import NbdClient
+
+pytestmark = pytest.mark.cluster
+
+
+def noisy_images(cluster, mib=13):
+    images = [cluster.image(f"m{leg}", mib) for leg in range(2)]
+    for image in images:
+        fill_with_noise(image, 1)
+    return images
+
+
+def serving(cluster):
+    return "".join(name for name, path in cluster.sockets("r").items() if path.exists())
+
+
+def test_the_copying_node_stops_and_starts_alone(tmp_path):
+    with ProofCluster(tmp_path, settings=PACED) as cluster:
+        cluster.start_all()
+        images = noisy_images(cluster, 41)
+        size_sectors = cluster.create("r", images).size_sectors
+        writer = cluster.until_synced_to("r", 1)
+        others = "abc".replace(writer.name, "")
+        blocks = spread(100, size_sectors * 512 // BLOCK_BYTES, 2, 1)
+        with Workload(cluster.sockets("r", others), blocks, 1) as load:
+            done(mdcadm(cluster, writer.name, "--stop", "--local", "r"))
+            assert serving(cluster) == others
+            writer.stop()
+            writer.start()
+            cluster.until_in_sync("r")
+            load.progress(others)
+            cluster.writer()
+            assert mdcadm(cluster, writer.name, "--detail", "--test", "r").returncode == 4
+            assert serving(cluster) == others
+            done(mdcadm(cluster, writer.name, "--assemble", "--scan", "--local"))
+            assert serving(cluster) == "abc"
+        cluster.stop_array("r")
+        assert_identical(images)
+        assert_holds(images[1], blocks)
+
+
+async def test_policy_node_and_a_refused_stop(tmp_path):
+    with ProofCluster(tmp_path, settings=f'{FAST}\n[policy]\nstop = "node"\n') as cluster:
+        cluster.start_all()
+        cluster.create("r", noisy_images(cluster))
+        cluster.until_in_sync("r")
+        sockets = cluster.sockets("r")
+        created_ns = sockets["a"].stat().st_ctime_ns
+        async with await NbdClient.connect(sockets["b"], "r"):
+            assert mdcadm(cluster, "a", "--stop", "--all-nodes", "r").returncode == 1
+            assert sockets["a"].stat().st_ctime_ns == created_ns, "it was stopped meanwhile"
+            assert mdcadm(cluster, "b", "--stop", "r").returncode == 1
+            done(mdcadm(cluster, "a", "--stop", "r"))
+            assert serving(cluster) == "bc"
+        done(mdcadm(cluster, "c", "--stop", "--all-nodes", "r"))
+        assert mdcadm(cluster, "c", "--detail", "--test", "r").returncode == 4
+        done(mdcadm(cluster, "c", "--assemble", "r"))
+        assert serving(cluster) == "c"
+        for words in (("--readonly", "r"), ("--stop", "--all-nodes", "r"), ("r", "--fail", "x")):
+            assert mdcadm(cluster, "c", "--local", *words).returncode == 2
+        done(mdcadm(cluster, "a", "--assemble", "--all-nodes", "r"))
+        cluster.until_running("r", "abc")
+
+
+def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.start_all()
+        images = noisy_images(cluster)
+        done(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", "--bitmap=none", *map(str, images)))
+        cluster.until_running("r", "abc")
+        size_sectors = cluster.until_in_sync("r").size_sectors
+        assert "Consistency Policy : resync" in mdcadm(cluster, "b", "--detail", "r").stdout
+        assert mdcadm(cluster, "b", "--grow", "r", "--bitmap=none").returncode == 1
+        blocks = spread(100, size_sectors * 512 // BLOCK_BYTES - 1, 3, 1)
+        with Workload(cluster.sockets("r"), blocks, 1) as load:
+            for kind in ("internal", "none"):
+                done(mdcadm(cluster, "b", "--grow", "r", f"--bitmap={kind}"))
+                assert (cluster.detail("r").bitmap is None) == (kind == "none")
+                load.progress("abc")
+            with images[1].open("r+b") as file:  # a sector that no client writes
+                file.seek((superblock(images[1]).data_offset_sectors + size_sectors - 1) * 512)
+                file.write(b"torn")
+            cluster["c"].kill()
+            cluster.until_running("r", "ab")
+            cluster.until_in_sync("r")
+        cluster.stop_array("r")
+        assert_identical(images)
+        assert_holds(images[1], blocks)

@@ -1,0 +1,99 @@
+"""Stops and starts on single nodes, Pacemaker's Raid1 agent, and arrays without a bitmap."""
+
+from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.lab import Disk
+from tests.vm.test_changes import PATH, spoil_second_half, use_first_half
+
+LAB = {"nodes": 3, "disks": (Disk("d1", 24), Disk("d2", 24))}
+CLUSTER = {
+    "stop": "node",
+    "settings": "[resync]\nspeed_max_kib = 2048\nwindow_min_kib = 1024\nwindow_max_kib = 2048\n",
+}
+RAID1 = (
+    "MDADM=$(command -v mdcadm) OCF_ROOT=/usr/lib/ocf OCF_RESOURCE_INSTANCE=data OCF_CHECK_LEVEL=0 "
+    f"OCF_RESKEY_raiddev={PATH} OCF_RESKEY_raidconf=/tmp/raid.conf OCF_RESKEY_udev=false "
+    "OCF_RESKEY_CRM_meta_clone_max=2 OCF_RESKEY_force_clones=true OCF_RESKEY_force_stop=false "
+    "/usr/lib/ocf/resource.d/heartbeat/Raid1"
+)
+OCF_NOT_RUNNING = 7
+
+
+def run(proof, name, line, code=0):
+    """The command must exit with this code."""
+    proof.lab[name].run(f"{line}; rc=$?; echo exit $rc; test $rc = {code}", timeout_s=LIMIT_S)
+
+
+def with_array(proof):
+    """The guests whose kernels run the array."""
+    return [name for name in proof.names if proof.cluster.mdstat(name)]
+
+
+def test_another_node_continues_the_resync(proof):
+    cluster = proof.cluster
+    proof.fresh(paused=True, options="--bitmap=none")
+    writer = cluster.writer()
+    others = proof.others(writer)
+    with proof.load(names=tuple(others)) as load:
+        load.progress()
+        proof.in_mid_resync()
+        run(proof, writer, f"mdcadm --stop --local {PATH}")
+        assert with_array(proof) == others
+        cluster.writer(not_=writer)
+        proof.in_sync()
+        cluster.kill(writer)
+        cluster.start(writer)
+        cluster.writer()
+        run(proof, writer, f"mdcadm --detail --test {PATH}", 4)
+        assert with_array(proof) == others
+        run(proof, writer, f"mdcadm --assemble --local {PATH}")
+        assert with_array(proof) == proof.names
+        # The kernel numbers each new disk: the same number means that it never went away.
+        before = proof.lab[writer].read_text("/sys/block/md_data/diskseq")
+        run(proof, writer, f"mdcadm --stop --all-nodes {PATH}", 1)
+        assert proof.lab[writer].read_text("/sys/block/md_data/diskseq") == before
+        load.progress()
+    assert proof.verify(load)
+
+
+def test_the_raid1_resource_agent(proof):
+    pair = proof.names[:2]
+    proof.in_sync()
+    for name in pair:
+        run(
+            proof,
+            name,
+            f"echo 'DEVICE /dev/mapper/d[12]' >/tmp/raid.conf; mdcadm -Db {PATH} >>/tmp/raid.conf",
+        )
+    run(proof, pair[0], f"mdcadm --stop --all-nodes {PATH}")
+    for number, name in enumerate(pair, 1):
+        run(proof, name, f"{RAID1} monitor", OCF_NOT_RUNNING)
+        run(proof, name, f"{RAID1} start && {RAID1} monitor")
+        assert with_array(proof) == pair[:number]
+    for number, name in enumerate(pair, 1):
+        run(proof, name, f"{RAID1} stop && {RAID1} stop")
+        run(proof, name, f"{RAID1} monitor", OCF_NOT_RUNNING)
+        assert with_array(proof) == pair[number:]
+    run(proof, pair[0], f"mdcadm --assemble --all-nodes {PATH}")
+
+
+def test_a_power_cut_without_a_bitmap(proof):
+    """It is removed under load; then even a block that nobody wrote is resynced."""
+    cluster = proof.cluster
+    proof.in_sync()
+    use_first_half(proof)
+    victim = proof.others(cluster.writer())[0]
+    with proof.load() as load:
+        for kind in ("none",) * bool(cluster.detail().bitmap) + ("internal", "none"):
+            load.progress()
+            run(proof, victim, f"mdcadm --grow {PATH} --bitmap={kind}")
+            for guest in proof.lab.guests:
+                location = guest.read_text("/sys/block/md_data/md/bitmap/location").strip()
+                assert (location == "none") == (kind == "none")
+        load.progress()
+        spoil_second_half(proof)
+        load.gone(victim)
+        cluster.power_cut(victim)
+        cluster.until_running("data", *proof.others(victim))
+        cluster.until_in_sync()
+        load.progress()
+    assert proof.verify(load)
