@@ -69,7 +69,8 @@ class Lun:
 
     def check_support(self) -> None:
         """Changes nothing: a key that nobody has registered can only meet a conflict."""
-        self.reserve(key_of(NodeId("probe")))
+        unused = key_of(NodeId("probe"))
+        self.register(unused, unused)
 
     def is_locked(self) -> bool:
         """Whether a reservation keeps this host from reading."""
