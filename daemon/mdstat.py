@@ -23,6 +23,7 @@ from typing import Final
 
 from mdcluster.control.arrays import MdstatData
 from mdcluster.control.mdstat import mdstat
+from mdcluster.core.model import ArrayState
 from mdcluster.daemon.overlay import Overlay
 from mdcluster.runtime import observe
 from mdcluster.workers import Workers
@@ -59,6 +60,9 @@ class MdstatCopy:
         self._changed = asyncio.Event()
         self._turn = asyncio.Lock()
         self._closed = False
+        self._applied = self._shown = 0  # commits, counted
+        self._stalled = False
+        self.unreported: list[ArrayState] = []  # applied; the core is told after they are shown
         observe.observed.connect(self._observe, sender="changed")
 
     def _observe(self, kind: str, facts: observe.Facts) -> None:
@@ -73,22 +77,42 @@ class MdstatCopy:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._changed.wait(), TICK_S)
 
+    async def applied(self, state: ArrayState) -> None:
+        """Bring a bound copy up to date before this node acknowledges a commit, so that it is
+        current when the command returns on any node.
+
+        Writes may be waiting for that acknowledgement: this takes TICK_S at most, and no time
+        while the copy is stalled.
+        """
+        if self._overlay is None or self._stalled:
+            self._changed.set()
+            return
+        self.unreported.append(state)
+        self._applied += 1
+        try:
+            await asyncio.wait_for(asyncio.shield(self._look(self._applied)), TICK_S)
+        except TimeoutError:
+            self._stalled = True
+        finally:
+            self.unreported.remove(state)
+
     async def show(self) -> None:
         """Returns when the files tell what is known now, or after TICK_S."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(asyncio.shield(self._look()), TICK_S)
 
-    async def _look(self) -> None:
+    async def _look(self, commit: int = 0) -> None:
         """Whatever goes wrong is logged once, and tried again: answers to changes wait for this."""
         async with self._turn:
-            if self._closed:
+            if self._closed or 0 < commit <= self._shown:
                 return
+            self._shown = self._applied
             began_s = time.thread_time()
             call = partial(self._publish, self._source())
             self._cost_s = time.thread_time() - began_s
             try:
                 await self._workers.run(str(self._file), DEADLINE_MS, call)
-                self._problem = ""
+                self._problem, self._stalled = "", False
             except Exception as error:  # noqa: BLE001 - see above
                 if str(error) != self._problem:
                     log.error("%s is not up to date: %s", self._file, error)

@@ -263,7 +263,10 @@ class Service:
         self._peers = peers = self._peers_of(runtime, node, store)
         runtime.attach(peers.mesh, executor)
         self._attach_witnesses(owned, runtime, node)
-        await self._open_doors(owned, runtime, node, peers, members, driver, history, journal)
+        mdstat = await self._open_doors(
+            owned, runtime, node, peers, members, driver, history, journal
+        )
+        executor.on_applied = mdstat.applied
         # Not before: a start that fails again and again would drive all else out of the history.
         start = store.memory.start.starts
         observe.tell("daemon_started", {"start": start, "version": VERSION})
@@ -427,13 +430,13 @@ class Service:
         driver: MdDriver,
         history: History,
         journal: TimedJournal,
-    ) -> None:
+    ) -> MdstatCopy:
         """The mesh and the control socket; before them nothing can happen."""
         paths, view = self._settings.paths, partial(view_of, node, with_waits=False)
         handler: Handler  # it tells the copy what to show, and waits until that is shown
-        mdstat = MdstatCopy(
+        mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
-            lambda: handler.mdstat(),  # noqa: PLW0108 - not yet
+            lambda: handler.mdstat(mdstat.unreported),
             self._settings.mdstat.bind,
         )
         around = Surroundings(
@@ -473,6 +476,7 @@ class Service:
         keeping = asyncio.create_task(mdstat.run())
         owned.push_async_callback(mdstat.close)
         owned.callback(keeping.cancel)
+        return mdstat
 
     def _spectators(self) -> frozenset[str]:
         return frozenset(line.name for line in self._place.cluster_file.nodes if line.spectator)
@@ -528,7 +532,8 @@ class Service:
 
     async def _warn(self) -> None:
         """Of what `--check` warns of, too: not everybody runs that."""
-        for text in plain_text_warnings(self._place.cluster_file):
+        file = self._place.cluster_file
+        for text in (*file.warnings, *plain_text_warnings(file)):
             log.warning("%s", text)
         found = doubts(self._settings, self._place.settings_file)
         for text in await asyncio.to_thread(lambda: [*found]):

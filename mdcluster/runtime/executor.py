@@ -114,6 +114,7 @@ class Executor:
             self._arrays.inherit(array)
         self._not_started: dict[ArrayId, str] = {}  # why the last StartSync failed
         self._stops: dict[ArrayId, int] = {}  # StopSyncs so far: a LimitSync before one is void
+        self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._starters = self._table()
         driver.listen(self)
 
@@ -264,6 +265,8 @@ class Executor:
                 self._reserving.applied(entry.state)
         except FORESEEN as error:
             problem = text_of(error)
+        if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
+            await self.on_applied(entry.state)
         self._feed(Applied(entry.key, entry.stamp, problem))
 
     async def _leave(self, effect: LeaveArray) -> None:

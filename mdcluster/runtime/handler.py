@@ -7,7 +7,7 @@ lost in between: what it meant is kept, and what became of it stands in the comm
 import asyncio
 import time
 from collections import OrderedDict, defaultdict
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -163,10 +163,11 @@ class Handler:
             case _:
                 raise RequestError(f"this daemon does not support {verb}")
 
-    def mdstat(self) -> MdstatData:
+    def mdstat(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
         """All arrays, without what only the driver knows (clean or active: /proc/mdstat has
         neither)."""
         view, registry = self._brief(), self._around.registry
+        view = replace(view, states=(*view.states, *unreported))
         here = views.Here(boottime_ms(), registry.paths, registry.numbers)
         views.note_progress(view, self._speeds, here.now_ms)
         # Resource agents take a line in /proc/mdstat for an array that runs on this host.

@@ -1,0 +1,48 @@
+"""The bound /proc/mdstat lists each array once, and is current before a commit is acknowledged."""
+
+import asyncio
+import re
+import threading
+
+import pytest
+
+from mdcluster.control.arrays import MdstatData
+from mdcluster.control.mdstat import mdstat
+from mdcluster.daemon import mdstat as copies
+from tests.unit.control.samples import MDSTAT
+
+OURS = "{} : active raid1 sda[0]\n      8 blocks super external:mdcluster [1/1] [U]\n\n"
+HOSTS = "md0 : active raid1 sdb[0]\n      8 blocks super 1.2 [1/1] [U]\n\n"
+
+
+@pytest.mark.parametrize(
+    ("kernel", "names"),
+    [
+        ("", ["md0"]),
+        (OURS.format("md0"), ["md0"]),
+        (OURS.format("md_0"), ["md_0"]),
+        (HOSTS, ["md0", "md_0"]),
+        (HOSTS + OURS.format("md_0"), ["md0", "md_0"]),
+    ],
+)
+def test_a_numbered_array_is_listed_once(kernel, names):
+    array = MDSTAT.arrays[0]._replace(name="0", device="md0")
+    text = mdstat([array], f"Personalities : [raid1]\n{kernel}")
+    assert re.findall(r"^md\S+", text, re.MULTILINE) == names
+
+
+async def test_commits_wait_for_the_copy_unless_it_is_stalled(tmp_path, monkeypatch):
+    copy = copies.MdstatCopy(tmp_path, lambda: MdstatData((*copy.unreported,)), tmp_path / "proc")
+    shown, hung = [], threading.Event()
+    monkeypatch.setattr(copies, "TICK_S", 60)
+    monkeypatch.setattr(copy, "_publish", lambda data: shown.append(data.arrays))
+    await asyncio.gather(copy.applied("a"), copy.applied("b"))
+    assert shown == [("a", "b")]
+
+    monkeypatch.setattr(copy, "_publish", lambda data: hung.wait(60))
+    monkeypatch.setattr(copies, "TICK_S", 0.01)
+    await copy.applied("c")
+    monkeypatch.setattr(copies, "TICK_S", 60)
+    await asyncio.wait_for(copy.applied("d"), 10)
+    hung.set()
+    await copy.close()
