@@ -141,7 +141,7 @@ def test_own_sizes_and_names() -> None:
         ({"layout": 1}, "raid1 has neither layout"),
         ({"name": "a/b"}, "letters, digits"),
         ({"name": "x" * 33}, "1 to 32 characters"),
-        ({"bitmap": "none"}, "write-intent bitmap"),
+        ({"bitmap": "file"}, "internal or none"),
         ({"uuid": "1234"}, "1234 is not a UUID"),
         ({"raid_disks": -1}, "listed more devices"),
         ({"size_sectors": 1 << 40}, "is too small: it has room for"),

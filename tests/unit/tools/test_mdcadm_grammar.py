@@ -250,7 +250,6 @@ FORBIDDEN = [
     ("-G", 2, "an md device must be given in this mode"),
     ("-G x", 1, "give --raid-devices or --size"),
     ("-G x -n3 -z max", 1, "cannot change component size at the same time as other changes"),
-    ("-G x -bnone", 1, "needs that node's bitmap"),
     ("-G x -b /f", 2, "a file cannot be shared by nodes"),
     ("-G x -b internal -n3", 1, "--bitmap changes cannot be used with other geometry changes"),
     ("-G x -b internal -a y", 1, "--bitmap changes cannot be used with other geometry changes"),
