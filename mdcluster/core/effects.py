@@ -2,7 +2,7 @@
 
 The contract: effects are carried out in order, in one lane. What stands behind a Persist
 waits until that is durable (persist before send). Exempt, at once, are urgent sends
-(heartbeats: they promise nothing that must be durable), SetTimer, OpenGate, ShutGate and
+(heartbeats, vote requests: they promise nothing durable), SetTimer, OpenGate, ShutGate and
 AllowFeeding.
 Effects that take time (driver, fencing) are started in order and complete by an event of
 their own. Those of one array run one after the other, but for two that only start in that

@@ -1,7 +1,7 @@
 """The queue between the mesh and the core, which keeps heartbeats ahead of per-array work.
 
 Messages are handled in short slices. In between, the event loop reads its sockets and runs its
-timers, and messages about leases and elections bypass the queue. The protocol tolerates that
+timers, and heartbeats and vote requests bypass the queue. The protocol tolerates that
 reordering, and the loss of messages when the queue is full.
 """
 
@@ -22,10 +22,9 @@ URGENT = (
     messages.Beat,
     messages.BeatAck,
     messages.PreVote,
-    messages.PreVoteReply,
     messages.RequestVote,
-    messages.Vote,
 )
+"""Not votes: each carries all entries, and surplus ones would delay the writer's first lease."""
 # An encoded message begins with a one-byte array header and its class name.
 _URGENT_TAGS = tuple(msgpack.packb(kind.__name__) for kind in URGENT)
 

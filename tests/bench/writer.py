@@ -17,7 +17,7 @@ from tests.bench.figures import Figure, percentile, progress, spread
 from tests.bench.lab import Lab, lab
 from tests.cluster.harness import Daemon
 
-TAKEOVER_AIM_MS = 1000
+TAKEOVER_AIM_MS = 3000
 COMMIT_AIM_MS = 5
 KEYS_AIM_RATIO = 1.1
 IMAGE_MIB = 16

@@ -21,7 +21,7 @@ from tests.demo.workload import Clients, compare_legs, copied_up_to
 KILL_AT: Final = 0.4
 """How much of the resync is done when its writer dies."""
 TAKEOVER_MAX_S: Final = 5.0
-"""Beyond it the demo fails; a machine with some room takes well below one second."""
+"""Beyond it the demo fails; a machine with some room takes one election timeout."""
 WINDOW_SECTORS: Final = 2 * WINDOW_KIB
 TWICE_MAX_SECTORS: Final = 2 * WINDOW_SECTORS
 EXAMINED: Final = (

@@ -5,7 +5,7 @@
 >>> cluster.create("data", "d1", "d2")
 
 Guests without KVM are slow: a daemon takes seconds to start, a quiet machine stands still for half
-a second. So the timings are several times the defaults, and every wait here has a wide limit.
+a second. The default timings must bear that, and every wait here has a wide limit.
 """
 
 import json
