@@ -8,18 +8,7 @@ JOBS   ?= $(shell nproc)
 PREFIX ?= /opt/mdcluster
 
 COMMANDS := mdclusterd mdcadm mdcinspect
-# What is not Python, and where it goes.
-HOST_FILES := \
-	daemon/mdclusterd.service:/etc/systemd/system/mdclusterd.service \
-	daemon/udev/63-mdcluster.rules:/etc/udev/rules.d/63-mdcluster.rules \
-	docs/man/mdcadm.8:/usr/local/share/man/man8/mdcadm.8 \
-	docs/man/mdclusterd.8:/usr/local/share/man/man8/mdclusterd.8 \
-	docs/man/mdcinspect.8:/usr/local/share/man/man8/mdcinspect.8 \
-	docs/man/clusterips.5:/usr/local/share/man/man5/clusterips.5 \
-	docs/man/mdcluster.toml.5:/usr/local/share/man/man5/mdcluster.toml.5 \
-	tools/completion/mdcadm.bash:/usr/share/bash-completion/completions/mdcadm \
-	tools/completion/_mdcadm:/usr/share/zsh/vendor-completions/_mdcadm \
-	tools/completion/mdcadm.fish:/usr/share/fish/vendor_completions.d/mdcadm.fish
+HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 
 # Daemons and commands that are compiled anew at each start need twice as long for it.
 unexport PYTHONDONTWRITEBYTECODE
@@ -70,7 +59,7 @@ sim-soak: SEEDS := 10000
 sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
 	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)
 
-vm: vm-tools $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
+vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
 	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm
 
@@ -98,7 +87,8 @@ fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire
 
 tools: ## the tools that tests compare with: installed if root, named if not
 	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio \
-		fence_dummy:fence-agents etcd:etcd-server etcdctl:etcd-client openssl:openssl
+		fence_dummy:fence-agents etcd:etcd-server etcdctl:etcd-client openssl:openssl \
+		promtool:prometheus ocf-tester:resource-agents xmllint:libxml2-utils
 
 vm-tools: ## the tools of the vm tier, likewise
 	@tests/need-tools.sh qemu-system-x86_64:qemu-system-x86 busybox:busybox-static depmod:kmod \
@@ -117,6 +107,26 @@ $(READY): setup.cfg pyproject.toml
 generated: $(READY) ## docs/MDADM.md, the page mdcadm(8) and completions, from the table of options
 	$(BIN)/python -m mdcluster.tools.pages
 
+.PHONY: deb deb-tools deb-libraries test-debian
+DIST_PACKAGES := /usr/lib/python3/dist-packages
+DEBIAN_MODULES := blinker etcd3gw msgpack prometheus_client rich tenacity zmq
+
+deb: deb-tools ## the Debian package, in dist/
+	debian/build-package dist
+
+deb-tools:
+	@tests/need-tools.sh dh:debhelper g++:build-essential $(DIST_PACKAGES)/wheel:python3-wheel \
+		$(DIST_PACKAGES)/installer:pybuild-plugin-pyproject $(DIST_PACKAGES)/setuptools:python3-setuptools
+
+deb-libraries:
+	@tests/need-tools.sh mkinitramfs:initramfs-tools-core \
+		$(foreach name,$(DEBIAN_MODULES),$(DIST_PACKAGES)/$(name):python3-$(subst _,-,$(name)))
+
+test-debian: tools deb-libraries $(READY) ## unit and cluster tests with the libraries that the package uses
+	mkdir -p $(VENV)/debian
+	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
+	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) $(or $(TESTS),tests/unit tests/cluster)
+
 install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/INSTALL.md)
 	rm -rf build
 	$(PYTHON) -m venv $(PREFIX)
@@ -125,16 +135,14 @@ install: ## on this host, as root: the package in PREFIX, its commands, what ins
 	$(MAKE) install-host
 
 install-host: ## the unit and the udev rules of this host, as root (see docs/INSTALL.md)
-	@set -e; for file in $(HOST_FILES); do \
-		install -D -m 644 "$${file%%:*}" "$(DESTDIR)$${file#*:}"; \
-	done
+	$(HOST_FILES) --python $(PREFIX)/bin/python install
 
 uninstall: ## what install has put on this host; its settings and /var/lib/mdcluster stay
 	@$(if $(DESTDIR),,! systemctl --quiet is-active mdclusterd 2>/dev/null \
 		|| { echo 'mdclusterd runs: first systemctl disable --now mdclusterd' >&2; exit 1; })
 	rm -f $(addprefix $(DESTDIR)/usr/local/bin/,$(COMMANDS))
-	rm -f $(foreach file,$(HOST_FILES),$(DESTDIR)$(lastword $(subst :, ,$(file))))
+	$(HOST_FILES) uninstall
 	$(if $(filter /opt/mdcluster,$(PREFIX)),rm -rf $(DESTDIR)$(PREFIX),@echo 'left, as it may hold more: $(PREFIX)')
 
 clean: ## remove what was built here
-	rm -rf $(VENV) build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -469,6 +469,10 @@ class Service:
         self._streams = tuple(
             observe.EventStream(sink, name, partial(_name_of, view)) for sink in (server, history)
         )
+        if listen := self._settings.metrics.listen:
+            from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
+
+            start_metrics(owned, listen, node, runtime, handler, journal)
         await peers.mesh.start()
         owned.push_async_callback(peers.stop)
         await server.start()

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from mdcluster.control.arrays import Waiting
-from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, WhyData
+from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole, WhyData
 from mdcluster.tools.output import Output, duration, one_line
 
 _TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
@@ -52,15 +52,23 @@ def why_text(data: WhyData) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
+def _lease(status: ClusterStatus) -> str:
+    if status.lease_ms_left is not None:
+        return f"{status.lease_ms_left} ms left"
+    left_ms = status.io_lease_ms_left
+    if left_ms is None:
+        return "not needed" if status.role is NodeRole.SPECTATOR else "unknown"
+    return f"{left_ms} ms left (I/O lease)" if left_ms else "none; writes are suspended"
+
+
 def _head(status: ClusterStatus) -> Iterator[str]:
-    lease = status.lease_ms_left
     quorum = status.quorum
     verdict = "" if quorum.alive >= quorum.needed else " - NO QUORUM"
     yield f"   Cluster : {one_line(status.name)} ({status.uuid})"
     yield f" This node : {one_line(status.node)} ({status.role})"
     yield f"    Writer : {one_line(status.writer) or 'none'}"
     yield f"      Term : {status.term}"
-    yield f"     Lease : {'unknown' if lease is None else f'{lease} ms left'}"
+    yield f"     Lease : {_lease(status)}"
     yield (
         f"    Quorum : {quorum.alive} of {quorum.voters} voters alive, "
         f"{quorum.needed} needed{verdict}"

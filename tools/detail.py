@@ -187,6 +187,10 @@ def _names(array: ArrayDetail) -> Iterator[str]:
         yield _row("This Node", "stopped")
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
+    if check := array.last_check:
+        verb = "repaired" if check.kind is SyncWord.REPAIR else "differ"
+        found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""
+        yield _row("Last Check", f"{_date(check.started_s)}, {found or 'no mismatches'}")
     if array.mismatched_sectors:
         yield _row("Mismatches", f"{array.mismatched_sectors} sectors at the last check or repair")
     for wait in array.waiting:

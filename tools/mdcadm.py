@@ -111,6 +111,10 @@ def _one(command: Command, output: Output) -> int:
             from mdcluster.tools import fence_test  # noqa: PLC0415
 
             return fence_test.run(command, client, output)
+        if action == "scheduled-check":
+            from mdcluster.tools import scheduled_check  # noqa: PLC0415
+
+            return scheduled_check.run(command, client, output)
         if action in reports.REPORTS:
             return reports.REPORTS[action](command, client, output)
         from mdcluster.tools.actions import Changer  # noqa: PLC0415

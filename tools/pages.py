@@ -257,6 +257,7 @@ def _man_page() -> str:
                     "\\-\\-detail \\-\\-test",
                     "0 all members in sync, 1 degraded, 2 not usable, 4 error",
                 ),
+                ("\\-\\-cluster \\-\\-test", "0 healthy, 1 degraded, 2 not usable, 4 error"),
                 ("130", "interrupted; the daemon may still complete the request"),
             )
         ),

@@ -82,13 +82,19 @@ def cluster(command: Command, client: Client, output: Output) -> int:
     """--cluster."""
     from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
     from mdcluster.tools.cluster import cluster_text  # noqa: PLC0415
+    from mdcluster.tools.health import problems  # noqa: PLC0415
 
     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
     if command.has("json"):
         output.print_json(status)
     else:
         output.print(cluster_text(status, output))
-    return 0
+    if not command.has("test"):
+        return 0
+    found = [*problems(status, client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays)]
+    for _, text in found:
+        output.say(text)
+    return max((code for code, _ in found), default=0)
 
 
 _OF_EVERYTHING = ("writer", "refused", "lease", "md_hangs", "state_directory")
@@ -117,7 +123,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
     code, results = 0, []
     for name in _names(command.steps, client):
         try:
-            waited = _wait_one(name, client, output)
+            waited = wait_for_sync(name, client, output)
         except RefusedError as error:
             output.error(str(error))
             code |= WAIT_ERROR
@@ -129,7 +135,7 @@ def wait(command: Command, client: Client, output: Output) -> int:
     return code
 
 
-def _wait_one(name: str, client: Client, output: Output) -> bool:
+def wait_for_sync(name: str, client: Client, output: Output) -> bool:
     from mdcluster.tools.progress import Progress, make_progress  # noqa: PLC0415
 
     progress: Progress | None = None
@@ -223,6 +229,6 @@ REPORTS = {
 def error_code(command: Command) -> int:
     """The exit code where nothing could be asked at all."""
     actions = {step.action for step in command.steps}
-    if command.has("test") and "detail" in actions:
+    if command.has("test") and actions & {"detail", "cluster"}:
         return TEST_ERROR
     return WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -96,7 +96,7 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
         data = read_bounded(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else str(error)
-        text = f"cannot be read: {why}; expected one node per line, see clusterips.example"
+        text = f"cannot be read: {why}; expected one node per line, see man 5 clusterips"
         raise ClusterFileError([Mistake(str(path), 0, 0, text)]) from None
     return parse_cluster_file(data, str(path))
 

@@ -12,10 +12,11 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config import fencing, quorum
+from mdcluster.config import fencing, metrics, quorum
 from mdcluster.config.clusterips import did_you_mean
 from mdcluster.config.errors import MISTAKES_MAX, Mistake, SettingsError, Wrong
 from mdcluster.config.fencing import Agent, Fencing
+from mdcluster.config.metrics import Metrics
 from mdcluster.config.quorum import Quorum
 from mdcluster.config.timing_repair import timing_errors
 from mdcluster.core.timing import LEVEL_2_DEFAULTS, Timing, limits, violations
@@ -111,6 +112,7 @@ class Settings:
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
     """The same file read with the defaults of feature level 2."""
     quorum: Quorum = field(default_factory=Quorum)
+    metrics: Metrics = field(default_factory=Metrics)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
@@ -286,6 +288,7 @@ _SECTIONS: dict[str, _Checks] = {
         "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS),
     },
     "mdstat": {"bind": _path_or_none},
+    "metrics": {"listen": metrics.listen},
     "control": {"read_group": _group},
     "log": {
         "format": _choice("text", "json"),
@@ -340,6 +343,7 @@ class _Reader:
             quorum=Quorum(**values["quorum"]),
             mdstat=Mdstat(**values["mdstat"]),
             control=Control(**values["control"]),
+            metrics=Metrics(**values["metrics"]),
             log=Log(**values["log"]),
             fence=Fencing(**values["fence"], agent=self._agent(values["fence.agent"])),
         )

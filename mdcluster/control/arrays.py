@@ -123,6 +123,14 @@ class ArrayWord(StrEnum):
     INACTIVE = "inactive"
 
 
+class CheckInfo(NamedTuple):
+    """A check or repair that ran to its end. started: seconds since the epoch."""
+
+    kind: SyncWord
+    started_s: int
+    mismatched_sectors: int
+
+
 class ArrayDetail(NamedTuple):
     """All that ``--detail`` prints. size: used of each member; array: what users see.
 
@@ -157,6 +165,7 @@ class ArrayDetail(NamedTuple):
     paused_s: int = 0
     nbd_uri: str = ""  # of an embedded array that runs on this node
     stopped_here: bool = False  # by a stop or start on single nodes
+    last_check: CheckInfo | None = None
 
 
 class MdstatArray(NamedTuple):

@@ -96,6 +96,7 @@ class ClusterStatus(NamedTuple):
     warnings: tuple[str, ...] = ()
     witness: WitnessInfo | None = None
     continues_without: str = ""  # the peer of --continue-without
+    io_lease_ms_left: int | None = None  # None on a spectator, which never writes
 
 
 class WhyData(NamedTuple):

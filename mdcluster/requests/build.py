@@ -214,12 +214,12 @@ def still(verb: Verb, args: StillArgs, arrays: Sequence[ArrayState], now_s: int)
     return Wish(SetPaused(array, verb is Verb.PAUSE, now_s))
 
 
-def action(args: ActionArgs, arrays: Sequence[ArrayState]) -> Wish:
+def action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> Wish:
     """Compare the members of an array, repair what differs, or end that."""
     array = find_array(arrays, args.array).uuid
     if args.action is ActionWord.IDLE:
         return Wish(StopLooking(array))
-    return Wish(BeginSync(array, SyncKind(args.action.value)))
+    return Wish(BeginSync(array, SyncKind(args.action.value), now_s))
 
 
 # --- members -----------------------------------------------------------------------------------

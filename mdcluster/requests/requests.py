@@ -105,7 +105,9 @@ class Requests:
         if isinstance(args, StillArgs):
             return (build.still(verb, args, states_of(self._view()), self._now_s()),)
         if isinstance(args, ActionArgs):
-            return (build.action(args, states_of(self._view())),)
+            view = self._view()
+            now_s = self._now_s() if view.cluster.level >= 3 else 0  # level 2 cannot store it
+            return (build.action(args, states_of(view), now_s),)
         if isinstance(args, GrowArgs):
             looks = await self._devices.look(build.devices_named(args))
             return build.grow(args, states_of(self._view()), looks)

@@ -16,6 +16,7 @@ from mdcluster.control.arrays import (
     ArrayList,
     ArrayWord,
     BitmapInfo,
+    CheckInfo,
     MdstatArray,
     MdstatData,
     MemberInfo,
@@ -114,6 +115,7 @@ def names_of(view: NodeView) -> dict[NodeId, str]:
 def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
     """Who is writer, term, lease, quorum, nodes."""
     writing = view.role == WRITER
+    io_lease_ms = max(view.io_lease_until_ms - here.now_ms, 0)
     return ClusterStatus(
         name=view.cluster.name,
         uuid=view.cluster.uuid,
@@ -123,6 +125,7 @@ def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
         writer=_writer(view),
         term=view.term,
         lease_ms_left=max(view.lease_until_ms - here.now_ms, 0) if writing else None,
+        io_lease_ms_left=None if view.role == "spectator" else io_lease_ms,
         quorum=_quorum(view),
         nodes=tuple(_nodes(view, here)),
         waiting=waiting(view),
@@ -332,8 +335,15 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         mismatched_sectors=state.mismatched_sectors,
         readonly=state.readonly,
         paused_s=state.paused_s,
+        last_check=_last_check(state),
         nbd_uri=_nbd_uri(state, here.statuses.get(state.uuid)),
     )
+
+
+def _last_check(state: ArrayState) -> CheckInfo | None:
+    if (check := state.last_check) is None:
+        return None
+    return CheckInfo(SyncWord(check.kind.value), check.started_s, check.mismatched_sectors)
 
 
 def _nbd_uri(state: ArrayState, local: ArrayStatus | None) -> str:

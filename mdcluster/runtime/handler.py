@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 from uuid import uuid4
 
-from mdcluster.control.arrays import MdstatData, SyncInfo, Waited, Waiting
+from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, Waited, Waiting
 from mdcluster.control.history import HistoryData
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
@@ -162,6 +162,11 @@ class Handler:
                 return views.mdstat(view, here, self._speeds)
             case _:
                 raise RequestError(f"this daemon does not support {verb}")
+
+    def snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
+        """For the metrics: the arrays come without waits and local paths."""
+        status, view, here = self._look(Verb.STATUS), self._brief(), views.Here(boottime_ms())
+        return status, [views.detail(view, here, s, self._speeds) for s in views.states_of(view)]
 
     def mdstat(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
         """All arrays, without what only the driver knows (clean or active: /proc/mdstat has

@@ -22,6 +22,7 @@ class TimedJournal:
     def __init__(
         self, journal: Journal, path: str, clock_s: Callable[[], float] = time.monotonic
     ) -> None:
+        self.on_written: Callable[[float], None] = lambda _took_s: None
         self._journal = journal
         self._path = path
         self._clock_s = clock_s
@@ -37,6 +38,7 @@ class TimedJournal:
             self._ended_s = self._clock_s()
             self._took_s = self._took_s[1], self._ended_s - began_s
             self._began_s = None
+        self.on_written(self._took_s[1])
 
     def waiting(self, node: str) -> tuple[Waiting, ...]:
         now_s, began_s, took_s = self._clock_s(), self._began_s, self._took_s

@@ -125,6 +125,7 @@ class Runtime:
         self.on_formed: Callable[[], None] = lambda: None
         self.on_cluster: Callable[[], None] = lambda: None  # the cluster entry was stored
         self.on_commit: Callable[[Entry], None] = lambda _: None
+        self.on_effects: Callable[[list[Effect]], None] = lambda _: None
         self.access_witness: Callable[[AccessWitness], None] = lambda _: None
         self.lives: dict[str, Life] = {}
         self._clock_ms = clock_ms
@@ -240,7 +241,9 @@ class Runtime:
     def _take(self, step: Callable[[], list[Effect]]) -> None:
         self.steps += 1
         try:
-            self._lane.take(step())
+            effects = step()
+            self.on_effects(effects)
+            self._lane.take(effects)
         except Exception as error:  # noqa: BLE001 - whatever it is, this node must not go on
             self.broken(error)
 

@@ -125,7 +125,8 @@ def _check_misc(command: Command) -> None:
 
 def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
-        ("test", ("detail",)),
+        ("test", ("detail", "cluster")),
+        ("older-than", ("scheduled-check",)),
         ("config", ("check-timing", "test-fencing", "examine", "detail")),
         ("metadata", _ON_DEVICES),
         ("name", ("adopt", "update-subarray")),

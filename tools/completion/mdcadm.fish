@@ -35,6 +35,8 @@ complete -c mdcadm -l release -d 'convert a cluster array back to a plain md arr
 complete -c mdcadm -l forget -d 'drop a stopped array whose disks are permanently lost'
 complete -c mdcadm -l pause -d 'suspend resync, recovery and spare activation'
 complete -c mdcadm -l resume -d 'undo --pause - allow resync, recovery and spare activation'
+complete -c mdcadm -l scheduled-check -d 'on the writer, check the arrays that are due, one at a time'
+complete -c mdcadm -l older-than -d 'a check is due after this many days (default 25)' -r
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
@@ -74,7 +76,7 @@ complete -c mdcadm -l force -d 'override safety checks; data can be lost'
 complete -c mdcadm -l no-degraded -d 'do not start arrays with missing members'
 complete -c mdcadm -l auto -d 'create device nodes' -r
 complete -c mdcadm -l symlinks -d 'create links to device nodes' -r
-complete -c mdcadm -l test -d 'report the arrays state in the exit code'
+complete -c mdcadm -l test -d 'report the arrays or clusters state in the exit code'
 complete -c mdcadm -l mail -d 'mail address for alerts' -r
 complete -c mdcadm -l program -d 'program to run for each event' -r
 complete -c mdcadm -l increment -d 'percentage between RebuildNN events' -r

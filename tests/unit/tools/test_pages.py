@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster import hostfiles
 from mdcluster.config import settings
 from mdcluster.config.clusterips import parse_cluster_file
 from mdcluster.tools import pages
@@ -79,7 +80,8 @@ def test_manual_pages_are_clean_and_installed(page: Path) -> None:
     text = shown(page)
     assert all(f"\n{title}" in text for title in ("NAME", "DESCRIPTION", "EXAMPLES", "SEE ALSO"))
     folder = f"man{page.suffix[1:]}"
-    assert f"{folder}/{page.name}" in (ROOT / "Makefile").read_text()
+    installed = dict(hostfiles.files(Path("/"))).values()
+    assert Path("/usr/local/share/man", folder, page.name) in installed
 
 
 @pytest.mark.parametrize("program", ["mdclusterd", "mdcinspect"])

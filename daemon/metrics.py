@@ -1,0 +1,39 @@
+"""Connects the Prometheus metrics to a node."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+
+from prometheus_client import Metric, ProcessCollector
+
+from mdcluster.config.address import Address
+from mdcluster.core.node import Node
+from mdcluster.metrics.recorder import Recorder
+from mdcluster.metrics.server import MetricsServer
+from mdcluster.metrics.snapshot import families
+from mdcluster.runtime.handler import Handler
+from mdcluster.runtime.latency import TimedJournal
+from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.observe import observed
+
+
+def start_metrics(
+    owned: AsyncExitStack,
+    listen: Address,
+    node: Node,
+    runtime: Runtime,
+    handler: Handler,
+    journal: TimedJournal,
+) -> None:
+    recorder = Recorder(node.env.name)
+    ProcessCollector(registry=recorder.registry)
+    runtime.on_effects = recorder.on_effects
+    journal.on_written = recorder.journal_fsync.observe
+    observed.connect(recorder.on_event)
+
+    def collect() -> Iterator[Metric]:
+        yield from families(*handler.snapshot(), recorder.suspended_ages_s(node.holds.reports()))
+        yield from recorder.registry.collect()
+
+    serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())
+    owned.callback(serving.cancel)

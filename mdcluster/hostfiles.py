@@ -1,0 +1,98 @@
+"""Install or remove mdcluster's units, udev rules, manual pages and other host files.
+
+Configuration files and state are never touched. The Debian package does not need this command.
+"""
+
+import argparse
+import json
+import os
+import shlex
+import sys
+import sysconfig
+from collections.abc import Iterator
+from pathlib import Path
+
+SHARE = Path(__file__).parent / "share"
+COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
+TARGETS = {
+    "systemd/*": "etc/systemd/system/{}",
+    "udev/*": "etc/udev/rules.d/{}",
+    "initramfs/*": "etc/initramfs-tools/hooks/{}",
+    "ocf/*": "usr/lib/ocf/resource.d/mdcluster/{}",
+    "man/*.5": "usr/local/share/man/man5/{}",
+    "man/*.8": "usr/local/share/man/man8/{}",
+    "completion/mdcadm.bash": "usr/share/bash-completion/completions/mdcadm",
+    "completion/_mdcadm": "usr/share/zsh/vendor-completions/{}",
+    "completion/mdcadm.fish": "usr/share/fish/vendor_completions.d/{}",
+    "examples/*": "usr/local/share/mdcluster/examples/{}",
+    "monitoring/*": "usr/local/share/mdcluster/monitoring/{}",
+}
+
+
+def files(root: Path) -> Iterator[tuple[Path, Path]]:
+    for pattern, target in TARGETS.items():
+        for source in sorted(SHARE.glob(pattern)):
+            yield source, root / target.format(source.name)
+
+
+def links(root: Path) -> Iterator[tuple[Path, Path]]:
+    """The units find the commands only in systemd's fixed search path."""
+    scripts = Path(sysconfig.get_path("scripts"))
+    if scripts not in (Path("/usr/bin"), Path("/usr/local/bin")):
+        for name in COMMANDS:
+            if (scripts / name).exists():
+                yield scripts / name, root / "usr/local/bin" / name
+
+
+def install(root: Path, python: str | None) -> Iterator[Path]:
+    interpreter = os.fsencode(f"\nPYTHON={shlex.quote(python or sys.executable)}\n")
+    for source, target in files(root):
+        data = source.read_bytes().replace(b"\nPYTHON=/usr/bin/python3\n", interpreter)
+        staged = _staging_path(target)
+        staged.write_bytes(data)
+        staged.chmod(0o755 if data.startswith(b"#!") else 0o644)
+        yield staged.replace(target)
+    for source, target in () if python else links(root):
+        staged = _staging_path(target)
+        staged.symlink_to(source)
+        yield staged.replace(target)
+
+
+def _staging_path(target: Path) -> Path:
+    """Files are renamed into place, because udev or Pacemaker may read them at any moment."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    staged = target.with_name(f".{target.name}.new")
+    staged.unlink(missing_ok=True)
+    return staged
+
+
+def uninstall(root: Path) -> Iterator[Path]:
+    for _, target in (*files(root), *links(root)):
+        if os.path.lexists(target):
+            target.unlink()
+            yield target
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m mdcluster.hostfiles", description=__doc__)
+    parser.add_argument("action", choices=("install", "uninstall"))
+    parser.add_argument("--root", type=Path, default=Path("/"), help="work below this directory")
+    parser.add_argument(
+        "--python", help="the interpreter that has mdcluster, if not this one; links no commands"
+    )
+    parser.add_argument("--json", action="store_true", help="print the paths as a JSON array")
+    args = parser.parse_args()
+    os.umask(0o022)
+    try:
+        work = install(args.root, args.python) if args.action == "install" else uninstall(args.root)
+        paths = [str(path) for path in work]
+    except OSError as error:
+        hint = "run this as root" if isinstance(error, PermissionError) else "fix that and retry"
+        print(f"mdcluster: cannot {args.action} the host files: {error}; {hint}", file=sys.stderr)
+        return 1
+    print(json.dumps(paths) if args.json else "\n".join(paths))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

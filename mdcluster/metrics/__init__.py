@@ -1,0 +1,1 @@
+"""Prometheus metrics; imported only if `[metrics] listen` is set."""

@@ -1,0 +1,71 @@
+"""Metrics that accumulate between scrapes: event counts and durations."""
+
+import time
+from collections.abc import Callable, Iterable
+
+from prometheus_client import CollectorRegistry, Counter, Histogram
+
+from mdcluster.core.effects import Effect, HoldRange, PersistEntry
+from mdcluster.core.messages import HoldReport
+from mdcluster.core.model import Stamp
+from mdcluster.runtime.observe import Facts
+
+BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+
+
+class Recorder:
+    def __init__(self, node: str, clock_s: Callable[[], float] = time.monotonic) -> None:
+        self.registry = registry = CollectorRegistry()
+        self._clock_s = clock_s
+        self._term = 0
+        self._proposed: dict[str, tuple[Stamp, float]] = {}
+        self._suspended: dict[str, tuple[tuple[int, int], float]] = {}
+
+        def counter(name: str, text: str) -> Counter:
+            return Counter(name, text, ["node"], "mdcluster", registry=registry).labels(node)
+
+        def histogram(name: str, text: str) -> Histogram:
+            made = Histogram(
+                name, text, ["node"], "mdcluster", registry=registry, buckets=BUCKETS_S
+            )
+            return made.labels(node)
+
+        self._elections = counter("elections", "Terms in which this node saw a writer.")
+        self._counters = {
+            "node_fenced": counter("fences", "Fences that this node saw confirmed."),
+            "stalled": counter("stalls", "Times that this daemon was frozen or starved of CPU."),
+        }
+        self._commit = histogram("commit_seconds", "Time for a quorum to store a commit.")
+        self.journal_fsync = histogram("journal_fsync_seconds", "Journal writes, with their fsync.")
+
+    def on_effects(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            if isinstance(effect, PersistEntry):
+                key, stamp = effect.entry.key, effect.entry.stamp
+                if key not in self._proposed or self._proposed[key][0] != stamp:
+                    self._proposed[key] = stamp, self._clock_s()
+            elif isinstance(effect, HoldRange):
+                self._suspended_since_s(effect)
+
+    def on_event(self, kind: str, facts: Facts) -> None:
+        if kind in self._counters:
+            self._counters[kind].inc()
+        elif kind == "writer_changed" and int(facts["term"]) > self._term:
+            self._term = int(facts["term"])
+            self._elections.inc()
+        elif kind == "committed" and (proposed := self._proposed.get(str(facts["key"]))):
+            stamp, since_s = proposed
+            if (stamp.term, stamp.seq) == (facts["term"], facts["seq"]):
+                self._commit.observe(self._clock_s() - since_s)
+
+    def suspended_ages_s(self, ranges: Iterable[HoldReport]) -> dict[str, float]:
+        """By array UUID: how long its suspended range has not moved."""
+        since = {r.array: self._suspended_since_s(r) for r in ranges if r.lo_sectors < r.hi_sectors}
+        self._suspended = {array: self._suspended[array] for array in since}
+        return {array: self._clock_s() - since_s for array, since_s in since.items()}
+
+    def _suspended_since_s(self, held: HoldRange | HoldReport) -> float:
+        bounds = held.lo_sectors, held.hi_sectors
+        if held.array not in self._suspended or self._suspended[held.array][0] != bounds:
+            self._suspended[held.array] = bounds, self._clock_s()
+        return self._suspended[held.array][1]

@@ -1,0 +1,114 @@
+"""Metrics that are read from the node's status at the time of a scrape. Pure."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
+
+from prometheus_client import Metric
+
+from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.mesh.refusals import Reason
+
+SECTOR_BYTES = 512
+HELP = {
+    "info": "The daemon's version and its cluster's name.",
+    "feature_level": "The cluster's feature level.",
+    "is_writer": "Whether this node is the writer.",
+    "has_writer": "Whether this node knows a writer.",
+    "term": "The current election term.",
+    "io_lease_seconds": "Time left of this node's I/O lease.",
+    "votes": "Votes in the cluster, including the witness's.",
+    "votes_needed": "Votes that make a quorum.",
+    "votes_alive": "Votes that this node can reach.",
+    "witness_healthy": "Whether the witness has no warning.",
+    "waiting_seconds": "Age of the oldest wait of each cause in mdcadm --why.",
+    "refusals_total": "Connections and messages refused between nodes.",
+    "peer_up": "Whether the peer is connected and not suspected.",
+    "link_up": "Whether the link is connected.",
+    "link_rtt_seconds": "Round-trip time of the link.",
+    "array_running_nodes": "Nodes that run the array.",
+    "array_size_bytes": "Usable size of the array.",
+    "array_created_timestamp_seconds": "When the array was created.",
+    "array_degraded": "Roles without a member in sync.",
+    "array_members": "Members in each state.",
+    "member_state": "1 for the state that the member is in.",
+    "array_suspended_seconds": "How long the suspended range has not moved on this node.",
+    "array_sync_position_bytes": "Position of the running or pending sync.",
+    "array_sync_end_bytes": "Position at which the sync ends.",
+    "array_sync_speed_bytes_per_second": "Speed of the sync.",
+    "array_mismatch_bytes": "Mismatches found by the latest check or repair, complete or not.",
+    "array_last_check_timestamp_seconds": "Start of the last complete check or repair.",
+    "array_last_check_mismatch_bytes": "Mismatches found by the last complete check or repair.",
+}
+
+Samples = Iterator[tuple[str, dict[str, str], float]]
+
+
+def families(
+    status: ClusterStatus, arrays: Iterable[ArrayDetail], suspended_s: Mapping[str, float]
+) -> Iterable[Metric]:
+    found = {}
+    for name, text in HELP.items():
+        kind = "counter" if name.endswith("_total") else "gauge"
+        found[name] = Metric(f"mdcluster_{name.removesuffix('_total')}", text, kind)
+    of_arrays = (_array(array, suspended_s.get(array.uuid, 0)) for array in arrays)
+    for name, labels, value in chain(_cluster(status), _peers(status), *of_arrays):
+        found[name].add_sample(f"mdcluster_{name}", {"node": status.node, **labels}, value)
+    return found.values()
+
+
+def _cluster(status: ClusterStatus) -> Samples:
+    yield "info", {"version": status.version, "cluster_name": status.name}, 1
+    yield "feature_level", {}, status.feature_level
+    yield "is_writer", {}, status.role is NodeRole.WRITER
+    yield "has_writer", {}, bool(status.writer)
+    yield "term", {}, status.term
+    if status.io_lease_ms_left is not None:
+        yield "io_lease_seconds", {}, status.io_lease_ms_left / 1000
+    yield "votes", {}, status.quorum.voters
+    yield "votes_needed", {}, status.quorum.needed
+    yield "votes_alive", {}, status.quorum.alive
+    if status.witness:
+        yield "witness_healthy", {}, not status.witness.warning
+    oldest = {w.cause: w.since_ms for w in sorted(status.waiting, key=lambda w: w.since_ms)}
+    for cause, since_ms in oldest.items():
+        yield "waiting_seconds", {"cause": cause}, since_ms / 1000
+    refused = {count.reason: count.total for count in status.refused}
+    for reason in Reason:  # zeros too, or increase() would miss the first refusal
+        yield "refusals_total", {"reason": reason.value}, refused.get(reason, 0)
+
+
+def _peers(status: ClusterStatus) -> Samples:
+    for peer in status.nodes:
+        if peer.name == status.node:
+            continue
+        yield "peer_up", {"peer": peer.name}, peer.alive and not peer.suspect
+        for number, link in enumerate(peer.links):
+            labels = {"peer": peer.name, "link": str(number)}
+            yield "link_up", labels, link.up
+            if link.up and link.rtt_us is not None:
+                yield "link_rtt_seconds", labels, link.rtt_us / 1e6
+
+
+def _array(array: ArrayDetail, suspended_s: float) -> Samples:
+    name = {"array": array.name}
+    states = [member.state for member in array.members]
+    yield "array_running_nodes", name, len(array.running)
+    yield "array_size_bytes", name, array.array_sectors * SECTOR_BYTES
+    yield "array_created_timestamp_seconds", name, array.created_s
+    yield "array_degraded", name, array.raid_disks - states.count(MemberWord.IN_SYNC)
+    yield "array_suspended_seconds", name, suspended_s
+    yield "array_mismatch_bytes", name, array.mismatched_sectors * SECTOR_BYTES
+    for state in MemberWord:
+        yield "array_members", {**name, "state": state.value}, states.count(state)
+    for member in array.members:
+        yield "member_state", {**name, "member": member.uuid, "state": member.state.value}, 1
+    if sync := array.sync:
+        labels = {**name, "kind": sync.kind.value}
+        yield "array_sync_position_bytes", labels, sync.position_sectors * SECTOR_BYTES
+        yield "array_sync_end_bytes", labels, sync.end_sectors * SECTOR_BYTES
+        yield "array_sync_speed_bytes_per_second", labels, sync.speed_kib * 1024
+    if check := array.last_check:
+        labels = {**name, "kind": check.kind.value}
+        yield "array_last_check_timestamp_seconds", labels, check.started_s
+        yield "array_last_check_mismatch_bytes", labels, check.mismatched_sectors * SECTOR_BYTES

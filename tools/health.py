@@ -1,0 +1,34 @@
+"""``mdcadm --cluster --test``: the cluster's problems, each with its exit code. Pure."""
+
+from collections.abc import Iterable, Iterator
+
+from mdcluster.control.arrays import ArrayBrief
+from mdcluster.control.status import ClusterStatus, NodeRole
+
+DEGRADED = 1
+UNUSABLE = 2
+
+
+def problems(status: ClusterStatus, arrays: Iterable[ArrayBrief]) -> Iterator[tuple[int, str]]:
+    if not status.writer:
+        yield UNUSABLE, "there is no writer"
+    elif status.io_lease_ms_left == 0:
+        yield UNUSABLE, "this node has no I/O lease"
+    for node in status.nodes:
+        if node.role is NodeRole.SPECTATOR:
+            continue
+        if not node.alive or node.suspect:
+            yield DEGRADED, f"node {node.name} does not answer"
+        elif not all(link.up for link in node.links):
+            yield DEGRADED, f"a link to node {node.name} is down"
+    if status.witness and status.witness.warning:
+        yield DEGRADED, f"witness: {status.witness.warning}"
+    for wait in status.waiting:
+        if wait.cause in ("md_hangs", "state_directory", "vote"):
+            code = UNUSABLE if wait.cause == "md_hangs" else DEGRADED
+            yield code, f"{wait.subject}: {wait.reason}"
+    for array in arrays:
+        if array.active and not array.running:
+            yield UNUSABLE, f"array {array.name} is started, but no node runs it"
+        elif array.active and array.degraded:
+            yield DEGRADED, f"array {array.name} is degraded"

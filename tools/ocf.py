@@ -1,0 +1,122 @@
+"""The actions of the OCF resource agent (share/ocf/array): start and stop an array on this node.
+
+Whether the array runs is asked of this host, not of the committed state: a kernel array outlives
+its daemon, and a node stays listed as running until the writer notices its reboot.
+"""
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.control.arrays import ArrayDetail, ArrayList
+from mdcluster.control.client import Client, RefusedError, socket_path
+from mdcluster.control.errors import ControlError, NoDaemonError
+from mdcluster.control.verbs import ArrayArgs, AssembleArgs, NoArgs, Scope, StopArgs, Verb
+from mdcluster.core.reasons import Code
+from mdcluster.devnames import kernel_names
+from mdcluster.tools.actions import proposal
+from mdcluster.tools.cli import values
+from mdcluster.tools.output import one_line
+
+SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
+RETRY_S = 0.5
+SYS_BLOCK = Path("/sys/block")
+
+
+class Agent:
+    """An action raises ControlError if it is worth another attempt."""
+
+    def __init__(self, name: str, client: Client, *, start_degraded: bool) -> None:
+        self._name = name
+        self._client = client
+        self._start_degraded = start_degraded
+
+    def monitor(self) -> int:
+        try:
+            array = self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+        except (NoDaemonError, RefusedError) as error:
+            unknown = isinstance(error, NoDaemonError) or error.code == Code.NOT_FOUND
+            if not unknown or _in_kernel(self._name):
+                raise
+            return NOT_RUNNING
+        return SUCCESS if array.nbd_uri or _in_kernel(array.name) else NOT_RUNNING
+
+    def start(self) -> int:
+        known = self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).name
+        if known != self._name:  # without the daemon, an alias could not be found in sysfs
+            return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
+        args = AssembleArgs(proposal(), self._name, run=self._start_degraded, scope=Scope.NODE)
+        self._client.call(Verb.ASSEMBLE, args)
+        if self.monitor() != SUCCESS:
+            raise ControlError(f"{self._name} does not run on this node; see mdcadm --why")
+        return SUCCESS
+
+    def stop(self) -> int:
+        try:
+            if self.monitor() == SUCCESS or self._is_meant_to_run():
+                self._client.call(Verb.STOP, StopArgs(proposal(), self._name, Scope.NODE))
+        except ControlError:
+            if self.monitor() == SUCCESS:  # otherwise a failed stop would fence the host in vain
+                raise
+        if self.monitor() == SUCCESS:
+            raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
+        return SUCCESS
+
+    def _is_meant_to_run(self) -> bool:
+        arrays = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+        return any(a.name == self._name and a.active and not a.stopped_here for a in arrays)
+
+
+def _in_kernel(name: str) -> bool:
+    for device in kernel_names(name):
+        with suppress(FileNotFoundError):
+            if (SYS_BLOCK / device / "md/metadata_version").read_text() == "external:mdcluster\n":
+                return True
+    return False
+
+
+def main(action: str) -> int:
+    if not _parameter("array"):
+        return _fail(ERR_CONFIGURED, "the parameter array is missing; example: array=data")
+    try:
+        name = values.array_name(_parameter("array"))
+        values.new_name(name)
+    except values.UsageError as error:
+        return _fail(ERR_CONFIGURED, f"parameter array: {error}")
+    if action == "validate-all":
+        return SUCCESS
+    degraded = _parameter("start_degraded").lower() in ("true", "yes", "on", "1")
+    timeout = _parameter("CRM_meta_timeout")
+    timeout_s = int(timeout) / 1000 if timeout.isdecimal() else 20
+    with Client(socket_path(_parameter("socket")), patience_s=0) as client:
+        agent = Agent(name, client, start_degraded=degraded)
+        actions = {"start": agent.start, "stop": agent.stop, "monitor": agent.monitor}
+        return _retry(actions[action], 0.75 * timeout_s)
+
+
+def _retry(action: Callable[[], int], limit_s: float) -> int:
+    """Ride out an election or a restart of the daemon."""
+    deadline_s = time.monotonic() + limit_s
+    while True:
+        try:
+            return action()
+        except ControlError as error:
+            if time.monotonic() + RETRY_S >= deadline_s:
+                return _fail(ERR_GENERIC, str(error))
+        time.sleep(RETRY_S)
+
+
+def _parameter(name: str) -> str:
+    return os.environ.get(f"OCF_RESKEY_{name}", "")
+
+
+def _fail(code: int, text: str) -> int:
+    print(f"ocf-exit-reason:{one_line(text)}", file=sys.stderr)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1]))
