@@ -214,7 +214,7 @@ def waiting(view: NodeView, array: ArrayId | None = None) -> tuple[Waiting, ...]
     names = {str(node): name for node, name in names_of(view).items()}
     names |= {str(state.uuid): state.name for state in states}
     found = [
-        Waiting(names.get(w.key, w.key), w.text, 0, w.cause.value, w.by, w.ends)
+        Waiting(names.get(w.key, w.key), w.text, w.since_ms, w.cause.value, w.by, w.ends)
         for w in dict.fromkeys(view.waiting)
         if array is None or w.key == array
     ]
