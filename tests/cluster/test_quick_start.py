@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster import hostfiles
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -88,7 +89,16 @@ def home():
         yield Path(folder)
 
 
+def check_host_files(home):
+    python, root = home / "mdcluster-env/bin/python", home / "root"
+    command = [python, "-m", "mdcluster.hostfiles", "install", f"--root={root}"]
+    subprocess.run(command, cwd=home, check=True)
+    assert [target for _, target in hostfiles.files(root) if not target.is_file()] == []
+    assert (root / "usr/local/bin/mdcadm").readlink() == python.with_name("mdcadm")
+
+
 def test_quick_start(home):
+    check_host_files(home)
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     start = blocks[0].splitlines()[-1]
     setup, create, write, replace, read, watch = blocks[1].splitlines()
