@@ -51,10 +51,10 @@ def _is_endpoint(url: object) -> bool:
     return parts.scheme in ("http", "https") and bool(parts.hostname) and not extras
 
 
-def user(value: object) -> str:
-    if not isinstance(value, str) or not 0 < len(value) <= 256:
+def user(value: object) -> str | None:
+    if not isinstance(value, str) or len(value) > 256:
         raise Wrong("a user name of up to 256 characters")
-    return value
+    return value or None
 
 
 def mistakes(quorum: Quorum) -> Iterator[tuple[str, str]]:

@@ -238,6 +238,10 @@ def _absolute(value: object) -> str:
     return value
 
 
+def _absolute_or_none(value: object) -> str | None:
+    return None if value == "" else _absolute(value)
+
+
 def _path(value: object) -> Path:
     return Path(_absolute(value))
 
@@ -276,15 +280,15 @@ _SECTIONS: dict[str, _Checks] = {
         "window_max_kib": _integer(*WINDOW_KIB_LIMITS),
     },
     "quorum": {
-        "disk": _absolute,
+        "disk": _absolute_or_none,
         "etcd": quorum.endpoints,
         "last_man_standing": _boolean,
         "etcd_prefix": _absolute,
-        "etcd_ca_file": _absolute,
-        "etcd_cert_file": _absolute,
-        "etcd_key_file": _absolute,
+        "etcd_ca_file": _absolute_or_none,
+        "etcd_cert_file": _absolute_or_none,
+        "etcd_key_file": _absolute_or_none,
         "etcd_user": quorum.user,
-        "etcd_password_file": _absolute,
+        "etcd_password_file": _absolute_or_none,
         "etcd_timeout_ms": _integer(*quorum.TIMEOUT_LIMITS),
     },
     "mdstat": {"bind": _path_or_none},
