@@ -1,8 +1,9 @@
 """Stops and starts on single nodes, Pacemaker's Raid1 agent, and arrays without a bitmap."""
 
+from mdcluster.control.verbs import Verb
 from tests.vm.cluster.harness import LIMIT_S
 from tests.vm.lab import Disk
-from tests.vm.test_changes import PATH, spoil_second_half, use_first_half
+from tests.vm.test_changes import PATH
 
 LAB = {"nodes": 3, "disks": (Disk("d1", 24), Disk("d2", 24))}
 CLUSTER = {
@@ -35,7 +36,8 @@ def test_another_node_continues_the_resync(proof):
     others = proof.others(writer)
     with proof.load(names=tuple(others)) as load:
         load.progress()
-        proof.in_mid_resync()
+        cluster.still(Verb.RESUME)
+        cluster.until_synced_to(1)
         run(proof, writer, f"mdcadm --stop --local {PATH}")
         assert with_array(proof) == others
         cluster.writer(not_=writer)
@@ -77,20 +79,18 @@ def test_the_raid1_resource_agent(proof):
 
 
 def test_a_power_cut_without_a_bitmap(proof):
-    """It is removed under load; then even a block that nobody wrote is resynced."""
+    """It is removed under load. The members differ in every block, until a full resync."""
     cluster = proof.cluster
-    proof.in_sync()
-    use_first_half(proof)
+    proof.fresh(level=10, options="--assume-clean")
     victim = proof.others(cluster.writer())[0]
     with proof.load() as load:
-        for kind in ("none",) * bool(cluster.detail().bitmap) + ("internal", "none"):
+        for kind in ("none", "internal", "none"):
             load.progress()
             run(proof, victim, f"mdcadm --grow {PATH} --bitmap={kind}")
             for guest in proof.lab.guests:
                 location = guest.read_text("/sys/block/md_data/md/bitmap/location").strip()
                 assert (location == "none") == (kind == "none")
         load.progress()
-        spoil_second_half(proof)
         load.gone(victim)
         cluster.power_cut(victim)
         cluster.until_running("data", *proof.others(victim))
