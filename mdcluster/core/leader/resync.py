@@ -56,7 +56,7 @@ from mdcluster.core.rules.geometry import chunk_start, end_sectors, unequal_to_s
 from mdcluster.core.waits import Cause, Wait
 
 TRIES_MAX = 8
-"""Failures in a row after which a pass is stuck: from then on it is tried at STUCK_RETRY_MS."""
+"""Failures in a row after which a pass is stuck: its backoff then grows to STUCK_RETRY_MS."""
 
 STUCK_RETRY_MS = 60_000
 
@@ -192,7 +192,7 @@ class Pass:
         if self.done:
             return None
         if self._tries >= TRIES_MAX:
-            text = f"failed {self._tries} times: {self._problem}; retrying every minute"
+            text = f"failed {self._tries} times: {self._problem}; retrying within a minute"
             return self._wait(
                 Cause.RETRY, text, "a retry succeeds, or the bad member is set faulty"
             )
@@ -360,8 +360,9 @@ class Pass:
         self._tries += 1
         if self._tries == TRIES_MAX:
             self._tell_waiting()
-        stuck = self._tries >= TRIES_MAX
-        return STUCK_RETRY_MS if stuck else self._backoff_ms(self._tries - 1)
+        # Keep doubling: an outage of seconds must not leave the array degraded for a minute.
+        doublings = min(max(self._tries - TRIES_MAX + 1, 0), 20)
+        return min(self._backoff_ms(self._tries - 1) << doublings, STUCK_RETRY_MS)
 
     def _put_off(self, problem: str) -> None:
         """What goes before any copying has failed. Nobody's writes wait until it succeeds, not even

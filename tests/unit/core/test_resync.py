@@ -568,7 +568,13 @@ def test_a_pass_that_fails_again_and_again_says_so_and_slows_down() -> None:
         bench.later(TIMING.retry_max_ms)
         bench.bits()
     assert "failed 8 times: EIO" in bench.waits_for()
-    assert bench.later(STUCK_RETRY_MS - TIMING.retry_max_ms) == [SetBits(ARRAY, 1, 0, END)]
+    assert bench.later(TIMING.retry_max_ms) == [SetBits(ARRAY, 1, 0, END)]
+    for wait_ms in (8_000, 16_000, 32_000, STUCK_RETRY_MS, STUCK_RETRY_MS):
+        bench.bits()
+        bench.reached(8 * MIB, problem="EIO")
+        bench.stopped()
+        assert bench.later(wait_ms - 1) == []
+        assert bench.later(1) == [SetBits(ARRAY, 1, 0, END)]
 
 
 def test_events_of_another_pass_change_nothing() -> None:
