@@ -382,7 +382,11 @@ class Checkers:
         self._stable(array, block, value)
         first = leg.device == array.readable()[0] and not self._failed_here_alone(array, leg)
         if array.pinned and first and self._failed_elsewhere(array, leg):
-            # Others read another member already; this host must still agree with itself.
+            # Others read another member already; this host must still agree with itself,
+            # and with whatever any host has read from the same member.
+            seen, source = self.pinned_seen.get(where, (0, leg.device))
+            if 0 < value < seen and source == leg.device:
+                self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
             seen, same = self.lagging_seen.get(where, (0, leg))
             if 0 < value < seen and same is leg:
                 self.fail(f"(7) {array.host.name} rereads {value} after {seen} in block {block}")

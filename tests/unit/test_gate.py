@@ -142,6 +142,7 @@ WRITERS = {
     "mdcluster/fence/process.py": "the process lock",
     "mdcluster/fence/watchdog.py": "the watchdog of this host",
     "mdcluster/control/server.py": "the lock beside the control socket",
+    "mdcluster/hostfiles.py": "units, rules and manual pages, at installation",
     "daemon/mdstat.py": "the copy of /proc/mdstat in the run directory",
     "daemon/sandbox.py": "logs and pid files of --sandbox",
     "daemon/sandbox_files.py": "configuration and empty disk images of a new sandbox",

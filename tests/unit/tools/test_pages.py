@@ -119,7 +119,8 @@ def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
 
 
 def test_the_example_of_clusterips_is_one() -> None:
-    nodes = parse_cluster_file(example(ROOT / "docs/man/clusterips.5")).nodes
+    text = example(ROOT / "docs/man/clusterips.5").replace("key=...", "")  # placeholders
+    nodes = parse_cluster_file(text).nodes
     assert [node.name for node in nodes] == ["alpha", "beta", "gamma", "delta"]
 
 
