@@ -348,7 +348,8 @@ class KernelArray(KernelMembers):
         end_s = time.monotonic() + patience_s
         while True:
             try:
-                return step()
+                with self.thawed_by_md():
+                    return step()
             except AttributeFault as error:
                 passing = error.errno == errno.EBUSY and not self._is_claimed()
                 if not passing or time.monotonic() >= end_s:

@@ -304,6 +304,16 @@ class KernelHolds(KernelState):
                 )
                 self.freeze()
 
+    @contextmanager
+    def thawed_by_md(self) -> Iterator[None]:
+        """md unfreezes an array that it stops or makes read-only: that is no foreign write."""
+        frozen, self._frozen = self._frozen, False
+        try:
+            yield
+        except DriverError:
+            self._frozen = frozen
+            raise
+
     def claim_sync(self) -> None:
         """Before md is set up for a sync of ours, which `freeze` ends."""
         self.refreeze()
