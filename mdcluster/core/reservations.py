@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from mdcluster.core.model import ArrayState, DeviceId, Life
+from mdcluster.core.messages import Propose
+from mdcluster.core.model import ArrayState, DeviceId, FailMember, Life
 
 if TYPE_CHECKING:
     from mdcluster.core.node import Node
@@ -35,6 +36,16 @@ def to_preempt(node: "Node", life: Life) -> Targets:
             others |= {m.device for m in state.writable}
     obstacle = _obstacle(node, frozenset(node.membership.fencing))
     return Targets(tuple(sorted(required)), tuple(sorted(others - required)), obstacle)
+
+
+def is_outsiders_failure(node: "Node", sender: Life, msg: Propose) -> bool:
+    """An I/O error of a node that an earlier writer may have fenced. Such a node can have lost
+    its storage session too, and then never sees the reservation conflict."""
+    if not (node.registers and isinstance(msg.change, FailMember)):
+        return False
+    state = node.ledger.array(msg.change.array)
+    automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # see Asks.own
+    return automatic and state is not None and sender not in state.running
 
 
 def _states(node: "Node") -> list[ArrayState]:

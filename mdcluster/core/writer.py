@@ -26,6 +26,7 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
+from mdcluster.core.reservations import is_outsiders_failure
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import birth
 
@@ -142,7 +143,11 @@ class Writer:
         if cut_off and isinstance(msg.change, FailMember):
             return  # the fence itself may cause its I/O errors
         if self._node.election.is_writer:
-            self._node.commits.propose(Ask(msg.proposal, msg.change, msg.force, sender.node))
+            ask = Ask(msg.proposal, msg.change, msg.force, sender.node)
+            if is_outsiders_failure(self._node, sender, msg):
+                self._node.commits.answer(ask, "refused", "this node no longer runs the array")
+                return
+            self._node.commits.propose(ask)
             if isinstance(msg.change, FailMember):
                 self._node.rounds.give_way(msg.change.array)
                 self._node.keeper.failure_proposed(msg.change.array)

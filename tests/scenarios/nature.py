@@ -222,6 +222,11 @@ class Nature:
         self.world.agent_works[name] = what == "works"
         self.world.agent_run_ms[name] = int(run_ms)
 
+    def do_reservations(self, *names: str) -> None:
+        """reservations a b: these running daemons fence by reservations."""
+        for name in names:
+            self._live(name).core.registers = True
+
     def do_must_preempt(self, at: str, name: str, *disks: str) -> None:
         """must-preempt a c d1 d2: exactly on these, for writer a to fence c by reservations."""
         found = to_preempt(self._live(at).core, self._host(name).life).required

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core import writer
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.membership import Membership
 from tests.scenarios.runner import Runner
@@ -16,6 +17,7 @@ from tests.scenarios.script import ScenarioError
         (Membership, "is_kept_out", "returns-while-agent-runs", "expect holding c"),
         (Membership, "is_kept_out", "preempted", "expect member r0 d1 in_sync"),
         (Membership, "on_preempted", "preempted", "expect holding a"),
+        (writer, "is_outsiders_failure", "preempted-next-writer", "expect member"),
         (Replica, "possibly_in_use", "preempt-failed-member", "must-preempt"),
     ],
 )
