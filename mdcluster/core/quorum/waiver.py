@@ -5,7 +5,7 @@ casts it instead. The waiver lives in memory and ends when the peer connects. Th
 it is, so the peer can do nothing alone and rejoins as after any outage.
 
 The shell first checks on the members that the peer has not itself continued alone
-(mdcluster/members/survivor.py). docs/adr/0031-continue-without.md has the argument.
+(mdcluster/members/survivor.py). docs/adr/0018-continue-without.md has the argument.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,7 @@
 """The witness as a voter: turns reads and writes of passive storage into votes and acks.
 
 Each access writes this node's record and then reads all records (Gafni and Lamport, "Disk Paxos",
-2003), so of two nodes at least one sees the other. docs/adr/0030-witness.md has the argument.
+2003), so of two nodes at least one sees the other. docs/adr/0017-witness.md has the argument.
 
 * The witness votes for a candidate if no other record has reached its term and every other lease
   has been seen unchanged for its whole length. The vote carries the newest snapshot.
