@@ -10,11 +10,12 @@ import pytest
 
 from mdcluster.core.messages import MESSAGES
 from mdcluster.mesh.hello import Greeting
+from mdcluster.runtime.inquiry import WhyReply, WhyRequest
 from mdcluster.runtime.store import Batch
 from tests.unit.wire import samples as s
 
-PROTOCOLS = {2: "36e9bc65cc1d"}
-JOURNALS = {2: "8eea1d36b1cd"}
+PROTOCOLS = {2: "36e9bc65cc1d", 3: "a43a5796ea21"}
+JOURNALS = {2: "8eea1d36b1cd", 3: "a0e216d83c9f"}
 """Each number with the fingerprint of its classes. What has been released stays as it is."""
 
 
@@ -56,7 +57,9 @@ ADVICE = "Declare new fields with added() and new classes with SINCE: mdcluster/
 
 @pytest.mark.parametrize("level", PROTOCOLS)
 def test_released_messages_are_unchanged(level):
-    assert fingerprint([Greeting, *MESSAGES], level) == PROTOCOLS[level], ADVICE
+    assert fingerprint([Greeting, *MESSAGES, WhyRequest, WhyReply], level) == PROTOCOLS[level], (
+        ADVICE
+    )
 
 
 @pytest.mark.parametrize("level", JOURNALS)
