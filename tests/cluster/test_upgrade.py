@@ -33,10 +33,10 @@ class MixedCluster(ProofCluster):
         plain = super()._daemon(name, port)
         return ReleaseDaemon(name, plain.base, plain.clusterips, port)
 
-    def mdcadm(self, python, name, *words):
+    def mdcadm(self, python, name, *words, code=0):
         command = [*python, "-m", "mdcluster.tools.mdcadm", f"--socket={self[name].socket}", *words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == code, done.stderr
         return done.stdout
 
     def install(self, name, python, loads):
@@ -105,11 +105,21 @@ def test_rolling_upgrade(tmp_path):
 def upgrade(cluster, old, loads):
     cluster.install("a", NEW, loads)
     cluster.make_writer(NEW, "c")
+    # Everyday commands of the new mdcadm must get through the old writer, and so must refusals.
+    cluster.mdcadm(NEW, "a", "--pause", "/dev/md/ten")
+    assert '"code"' in cluster.mdcadm(NEW, "a", "--action=check", "/dev/md/ten", "--json", code=1)
+    cluster.mdcadm(NEW, "a", "--resume", "/dev/md/ten")
+    disks = [cluster.image(f"new{n}", 8) for n in range(2)]
+    cluster.mdcadm(NEW, "a", "-CR", "/dev/md/new", "-l1", "-n2", "--assume-clean", *disks)
+    for words in (["--action=check"], ["--action=idle"], ["--stop"], ["--assemble"], ["--release"]):
+        cluster.mdcadm(NEW, "a", *words, "/dev/md/new")
     cluster.install("b", NEW, loads)
     cluster.make_writer(old, "a")
     status = cluster["b"].status()
     assert (status.feature_level, status.to_upgrade) == (2, ("c",))
     assert [node.version for node in status.nodes] == [VERSION, VERSION, "0.2"]
+    refusal = cluster.mdcadm(NEW, "b", "--stop", "--local", "/dev/md/one", "--json", code=1)
+    assert "upgrade and start mdclusterd on c" in refusal
     cluster.install("a", old, loads)  # back, with a journal that it wrote as the new writer
     cluster.install("c", NEW, loads)
     cluster.install("a", NEW, loads)

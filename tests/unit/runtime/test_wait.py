@@ -44,7 +44,7 @@ class Daemon:
         self.handler = Handler(
             cast(Runtime, self),
             lambda: cast(Any, host.core).view(),
-            cast(Any, None),
+            SimpleNamespace(scope="cluster"),
             cast(Surroundings, around),
         )
 
