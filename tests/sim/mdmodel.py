@@ -512,6 +512,11 @@ class MdArray:
         """`active`, which alone md takes then; it remembers where these members are not read."""
         refused = {leg.device for leg in self.legs if leg.blocked}
         self.may_go |= set(failed) if self.jammed else set()
+        last = set(self.readable()) - self.may_go
+        on_last = [w for w in self.held if any(leg.device in last for leg in w.failed)]
+        mirrored = len(last) == 1 and len(self.readable()) > 1
+        if mirrored and not any(leg.in_sync for w in on_last for leg in w.landed):
+            refused -= last  # the driver's _failed_on_every_copy
         if not self.jammed or self.in_flight or refused - self.may_go:
             return
         self.host.world.load["holds_freed"] += 1

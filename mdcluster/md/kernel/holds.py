@@ -229,7 +229,31 @@ class KernelHolds(KernelState):
 
     def _is_free(self) -> bool:
         others = [m for m in self.members.values() if m.device not in self._may_go]
+        others = [m for m in others if not self._failed_on_every_copy(m)]
         return not self._refused_by(others) and self.thread_idle and not self.writes_in_flight
+
+    def _failed_on_every_copy(self, member: Attached) -> bool:
+        """Whether the cluster has failed all its mirrors, and they refused the same writes.
+
+        Such writes end in an error. `free_last` misses them while the commit that fails the last
+        mirror is queued behind the step that waits for them.
+        """
+        groups = [group for group in self.geometry.groups if member.entry.role in group]
+        refused = _refused_ranges(member)
+        if len(groups) != 1 or not 0 < len(refused) < EXTENTS_SHOWN:
+            return False  # copies at different offsets, or more extents than md shows
+        mirrors = [
+            m
+            for m in self.members.values()
+            if m is not member and m.entry.role in groups[0] and "in_sync" in m.dir.flags
+        ]
+        if not mirrors or any(m.device not in self._may_go for m in mirrors):
+            return False
+        return all(
+            any(start <= lo and hi <= end for start, end in ranges)
+            for ranges in map(_refused_ranges, mirrors)
+            for lo, hi in refused
+        )
 
     def free_last(self) -> None:
         """The same for what the last good members have refused: they stay in use, so nobody is to
@@ -409,3 +433,9 @@ def moves(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
     low = [("suspend_lo", lo)] * (lo != old_lo)
     high = [("suspend_hi", hi)] * (hi != old_hi)
     return low + high if old_lo >= old_hi or lo < old_lo else high + low
+
+
+def _refused_ranges(member: Attached) -> list[tuple[int, int]]:
+    """In sectors from the start of the member's data."""
+    start = member.entry.data_offset_sectors
+    return [(first - start, first - start + length) for first, length in member.dir.unacknowledged]

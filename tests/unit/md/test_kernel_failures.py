@@ -681,3 +681,26 @@ def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, versio
     monkeypatch.setattr(kernel_holds, "kernel_version", lambda: version)
     with md.running(tmp_path).drained():
         assert (("suspend_hi", str(SIZE_SECTORS)) in md.written) == held
+
+
+@pytest.mark.parametrize(
+    ("dropped", "on_mirror", "free"),
+    [
+        (True, "9000 16", True),
+        (True, "9000 8", False),
+        (True, "", False),
+        (False, "9000 16", False),
+    ],
+)
+def test_writes_of_the_last_copy_are_let_go_only_if_no_mirror_took_them(
+    md, tmp_path, monkeypatch, dropped, on_mirror, free
+):
+    """md would acknowledge a write that only the dropped mirror has."""
+    monkeypatch.setattr(KernelMembers, "thread_idle", True)
+    found = md.running(tmp_path)
+    for number, extents in enumerate((on_mirror, "9008 8")):
+        md.member(number, "blocked,in_sync,write_error")
+        md.attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
+    with found._keeping_others():
+        found.also_free([device(0)] * dropped)
+        assert found._is_free() is free
