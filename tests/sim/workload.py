@@ -108,7 +108,10 @@ class Workload:
         if not host.md_up or host.frozen:
             return
         for array in host.md.arrays.values():
-            self._read(array, world.rng.randrange(array.shown))
+            block = world.rng.randrange(array.shown)
+            # Preparing a stop takes the device away (docs/adr/0003), so nothing can read it.
+            if not (array.closing and array.uuid in host.shell.stopping.values()):
+                self._read(array, block)
             self._write(host, array)
 
     def _write(self, host: Host, array: MdArray) -> None:
