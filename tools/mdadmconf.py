@@ -121,7 +121,7 @@ def _read(path: str) -> str:
         raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
     utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
-    if "\0" in text:
+    if text.count("\0") > len(text) // 4:  # a stray one spoils only its own line
         raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
     return text.lstrip()  # an indented first line does not continue the previous file
 

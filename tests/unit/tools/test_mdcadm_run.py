@@ -385,7 +385,12 @@ def test_all_reports_are_json_too(run: Run, path: Path) -> None:
         assert json.loads(run("-D data --json")[1]) == {"arrays": [plain(DETAIL)]}
         assert json.loads(run("--cluster --json")[1]) == plain(STATUS)
         assert json.loads(run("--mdstat --json")[1]) == plain(MDSTAT)
-        assert json.loads(run("--why --json")[1]) == {"waiting": [], "node": "", "writer": ""}
+        assert json.loads(run("--why --json")[1]) == {
+            "waiting": [],
+            "node": "",
+            "writer": "",
+            "answered": [],
+        }
         results = [{"array": "data", "waited": True}]
         assert json.loads(run("-W data --json")[1]) == {"results": results}
         results = [{"array": name, "clean": True} for name in ("data", "old")]
