@@ -25,14 +25,20 @@ def show(node: Guest, what: str) -> str:
     return node.run(f"systemctl show --value -p {what} mdclusterd").out.strip()
 
 
-def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
-    node = lab["node1"]
-    cluster = VmCluster(lab, '[mdstat]\nbind = "/proc/mdstat"\n')
-    cluster.configure(node)
+def install(node: Guest) -> None:
+    if node.run(f"test -e {DROP_IN}", check=False).ok:
+        return
     node.run(f"for one in {COMMANDS}; do ln -s $(command -v $one) /usr/local/bin/; done")
     node.run(f"mkdir {Path(DROP_IN).parent}")
     node.write_text(DROP_IN, f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")  # it may be in /tmp
     node.run("make install-host; systemctl daemon-reload; udevadm control --reload")
+
+
+def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
+    node = lab["node1"]
+    cluster = VmCluster(lab, '[mdstat]\nbind = "/proc/mdstat"\n')
+    cluster.configure(node)
+    install(node)
 
     node.run("systemctl start mdclusterd", timeout_s=LIMIT_S)
     cluster.writer([node.name])
@@ -58,3 +64,28 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
     node.run("systemctl start mdclusterd", timeout_s=LIMIT_S)
     cluster.writer([node.name])
     cluster.until(lambda: cluster.detail(via=node.name).running == (node.name,), "it runs again")
+
+
+def test_a_real_fence_agent_in_the_sandbox(lab: Lab) -> None:
+    """The daemon's first run of this wrapper has fence_dummy write its state file."""
+    node = lab["node1"]
+    node.write_text(
+        "/usr/local/bin/fence_wrapped",
+        "#!/bin/sh\ncd /run/fence-agents\n"
+        "if [ ! -e policy ]; then\n"
+        "    fence_dummy -o on --status-file=/run/cluster/power; chrt -p $$ >policy\nfi\n"
+        "exec fence_dummy\n",
+    )
+    node.write_text("/etc/clusterips", f"{node.address} node1\n")
+    node.write_text(
+        "/etc/mdcluster.toml",
+        "[driver]\nkind = 'kernel'\n[fence.agent]\ncommand = '/usr/local/bin/fence_wrapped'\n"
+        "nodes.node1.status_file = '/run/cluster/power'\n",
+    )
+    node.run("chmod +x /usr/local/bin/fence_wrapped")
+    install(node)
+    node.run("systemctl restart mdclusterd", timeout_s=LIMIT_S)
+    node.run("until [ -s /run/fence-agents/policy ]; do sleep 1; done", timeout_s=60)
+    assert "SCHED_RR" in node.run(f"chrt -p {show(node, 'MainPID')}").out
+    assert "SCHED_OTHER" in node.read_text("/run/fence-agents/policy")
+    assert node.run("mdcadm --test-fencing", timeout_s=LIMIT_S).out == "node1: power on: ok\n"
