@@ -1,0 +1,111 @@
+"""Two nodes on iSCSI with a quorum disk, and no other fencing than persistent reservations."""
+
+import random
+from collections.abc import Iterator
+
+import pytest
+
+from mdcluster.control.verbs import ReleaseArgs, Verb
+from tests.blocks import spread
+from tests.cluster.images import data_area, superblock
+from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.cluster.iscsi import IscsiCluster
+from tests.vm.cluster.proof import BLOCKS, Proof
+from tests.vm.conftest import SEED
+from tests.vm.lab import Disk, Lab
+
+LAB = {
+    "nodes": 3,
+    "disks": (Disk("d1", 24), Disk("d2", 24), Disk("quorum", 256)),
+    "attach": {"node1": (), "node2": ()},
+}
+MEMBERS = ("d1", "d2")
+FENCE_S = 60.0
+pytestmark = pytest.mark.kernel("6.12")
+
+
+@pytest.fixture
+def cluster(lab: Lab) -> Iterator[IscsiCluster]:
+    made = IscsiCluster(lab)
+    made.lab.each(made.log_in)
+    lab["node1"].run("mdcadm --init-quorum-disk /dev/mapper/quorum", timeout_s=LIMIT_S)
+    yield made
+    print(made.logs(80))
+
+
+def until_alone(cluster: IscsiCluster, survivor: str) -> None:
+    took_s = cluster.until(
+        lambda: cluster.detail(via=survivor).running == (survivor,), "a takeover", FENCE_S
+    )
+    print(f"{survivor} has taken over after {took_s:.1f} s")
+    assert cluster.events(survivor, "node_fenced")[-1]["how"].startswith("reservation")
+    assert [cluster.registered(disk) for disk in MEMBERS] == [[survivor]] * 2
+
+
+def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> None:
+    proof = Proof(cluster.lab, cluster, random.Random(SEED))
+    for disk in MEMBERS:
+        proof.noise(disk)
+    cluster.start_all()
+    cluster.until(
+        lambda: all(cluster.status(name).quorum.alive == 3 for name in proof.names),
+        "the quorum disk votes",
+        FENCE_S,
+    )
+    cluster.create("data", *MEMBERS, paused=True)
+    proof.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
+    cluster.until(lambda: all(map(cluster.is_reserved, MEMBERS)), "members are reserved", FENCE_S)
+    first = cluster.writer()
+    (second,) = proof.others(first)
+    assert "[fence] reservations" not in cluster.daemons[first].output(), "a false warning"
+
+    with proof.load() as load:
+        load.progress()
+        proof.in_mid_resync()
+        cluster.power_cut(first)
+        load.gone(first)
+        until_alone(cluster, second)
+        load.progress()
+
+        lab[first].boot()
+        cluster.log_in(lab[first])
+        cache_modes = "cat /sys/block/sd?/queue/write_cache"
+        assert "write through" in lab[first].run(cache_modes).out, "guessed while locked out"
+        cluster.start(first)
+        cluster.until_running("data", first, second)
+        assert lab[first].run(cache_modes).out == "write back\n" * 3
+        load.start(lab[first])
+        cluster.until_in_sync()
+        load.progress()
+
+        lab[second].freeze()
+        load.gone(second)  # its clients stay, and go on writing when it is thawed
+        daemon = cluster.daemons.pop(second)
+        until_alone(cluster, first)
+        load.progress()
+    cluster.until_in_sync()
+
+    before = [data_area(lab.image(disk)) for disk in MEMBERS]
+    lab[second].thaw()
+    cluster.reconnect(lab[second])
+    sector = superblock(lab.image("d1")).data_offset_sectors
+    errors = []
+    for disk in MEMBERS:
+        late = f"dd if=/dev/urandom of=/dev/mapper/{disk} seek={sector} count=1 oflag=direct"
+        errors.append(lab[second].run(late, check=False).err)
+    assert (
+        not lab[second]
+        .run("dd if=/dev/md/data of=/dev/null count=1 iflag=direct", timeout_s=10, check=False)
+        .ok
+    )
+    cluster.until(lambda: '"event": "preempted"' in daemon.output(), "it notices", FENCE_S)
+    assert [cluster.registered(disk) for disk in MEMBERS] == [[first]] * 2
+    assert proof.verify(load)
+    unchanged = before == [data_area(lab.image(disk)) for disk in MEMBERS]
+    assert unchanged, "a late write has landed"
+
+    cluster.power_cut(second)
+    cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.proposal(), "data"))
+    cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
+    assert not any(map(cluster.is_reserved, MEMBERS))
+    assert all("Invalid exchange" in error for error in errors), "no reservation conflict"
