@@ -308,7 +308,7 @@ class Preparing:
     ) -> "Opened | str":
         """Who runs the array after this round, and which members go first; or why it fails."""
         unlisted = _unlisted(change, state)
-        found = {life: lacks | unlisted for life, lacks in self._missing(round_, force).items()}
+        found = {life: unlisted | lacks for life, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(life for life, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running:
             return Opened((), ())  # the keeper lets it join between two windows of a sync
