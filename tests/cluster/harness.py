@@ -108,6 +108,8 @@ class Daemon:
 
         self.lines.clear()
         limit = ["prlimit", f"--fsize={file_max_bytes}:unlimited"] if file_max_bytes else []
+        if limit:  # a truncated byte-code file would break every later start
+            limit += ["env", "PYTHONDONTWRITEBYTECODE=1"]
         self.process = subprocess.Popen(
             [*limit, *self.command()], stdin=subprocess.DEVNULL, stderr=subprocess.PIPE
         )

@@ -177,7 +177,7 @@ def test_a_full_state_directory_costs_the_vote_and_is_told(tmp_path: Path) -> No
         assert "File too large" in line["why"]
         assert daemon.status().writer == ""
         waiting = daemon.status().waiting
-        assert any("refuses" in w.reason for w in waiting), waiting
+        assert any(w.cause == "state_directory" for w in waiting), waiting
         daemon.kill()
         assert (daemon.state_dir / "journal").stat().st_size <= FULL_BYTES
         cluster.start_all()
