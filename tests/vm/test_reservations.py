@@ -42,6 +42,15 @@ def until_alone(cluster: IscsiCluster, survivor: str) -> None:
     assert [cluster.registered(disk) for disk in MEMBERS] == [[survivor]] * 2
 
 
+def assert_locked_out(lab: Lab, name: str) -> None:
+    sector = superblock(lab.image("d1")).data_offset_sectors
+    for disk in MEMBERS:
+        write = f"dd if=/dev/urandom of=/dev/mapper/{disk} seek={sector} count=1 oflag=direct"
+        assert "Invalid exchange" in lab[name].run(write, check=False).err  # EBADE
+    read = "dd if=/dev/md/data of=/dev/null count=1 iflag=direct"
+    assert not lab[name].run(read, timeout_s=10, check=False).ok
+
+
 def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> None:
     proof = Proof(cluster.lab, cluster, random.Random(SEED))
     for disk in MEMBERS:
@@ -88,16 +97,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     before = [data_area(lab.image(disk)) for disk in MEMBERS]
     lab[second].thaw()
     cluster.reconnect(lab[second])
-    sector = superblock(lab.image("d1")).data_offset_sectors
-    errors = []
-    for disk in MEMBERS:
-        late = f"dd if=/dev/urandom of=/dev/mapper/{disk} seek={sector} count=1 oflag=direct"
-        errors.append(lab[second].run(late, check=False).err)
-    assert (
-        not lab[second]
-        .run("dd if=/dev/md/data of=/dev/null count=1 iflag=direct", timeout_s=10, check=False)
-        .ok
-    )
+    assert_locked_out(lab, second)
     cluster.until(lambda: '"event": "preempted"' in daemon.output(), "it notices", FENCE_S)
     assert [cluster.registered(disk) for disk in MEMBERS] == [[first]] * 2
     assert proof.verify(load)
@@ -108,4 +108,3 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
     cluster.client(first).call(Verb.RELEASE, ReleaseArgs(cluster.proposal(), "data"))
     cluster.until(lambda: not any(map(cluster.registered, MEMBERS)), "keys are cleared", FENCE_S)
     assert not any(map(cluster.is_reserved, MEMBERS))
-    assert all("Invalid exchange" in error for error in errors), "no reservation conflict"
