@@ -289,7 +289,8 @@ class Host:
             return
         self.world.say(self, "thaws")
         self.frozen = False
-        while self.backlog and self.up and not self.frozen:
+        # The daemon may exit on the way; md still gets its completions.
+        while self.backlog and (self.up or self.md_up) and not self.frozen:
             call, args = self.backlog.popleft()
             call(*args)
 
@@ -314,8 +315,10 @@ class Host:
         self.world.after_us(delay_us, self._later, self.starts, call, args)
 
     def _later(self, start: int, call: Callable[..., None], args: tuple[object, ...]) -> None:
-        if self.up and self.starts == start:
-            self.run(call, *args)
+        if self.frozen:
+            self.run(self._later, start, call, args)
+        elif self.up and self.starts == start:
+            call(*args)
 
     def md_later(self, delay_us: int, call: Callable[..., None], *args: object) -> None:
         """The same for md, which may go on without the process."""
