@@ -103,6 +103,9 @@ class WitnessFaults:
 
     def lost_state(self, _):
         """Only where the others can do without the host."""
-        entries = [h.store.entries.get("cluster") for h in self.world.hosts if h.boots]
-        if all(e and e.state.witness and e.state.witness.votes for e in entries):
+        entries = {h: h.store.entries.get("cluster") for h in self.world.hosts if h.boots}
+        if not all(e and e.state.witness and e.state.witness.votes for e in entries.values()):
+            return
+        # A readmitted host that has not yet heard of its vote cannot campaign.
+        if all(h.spectator or e.state.voter(h.node) for h, e in entries.items()):
             self.run.faults.lost_state()
