@@ -267,6 +267,10 @@ class Membership:
         silent = {life.node for life in self.listed() if not self.answered(life)}
         return self.suspects | silent
 
+    def died_unlisted(self, life: Life) -> bool:
+        """Silence evicts only those that run an array; a commit may wait for one that has left."""
+        return life not in self.listed() and self._is_gone(life)
+
     def _is_gone(self, life: Life) -> bool:
         """Silent for so long, or so clearly, that it is to be fenced."""
         if life == self._env.me:

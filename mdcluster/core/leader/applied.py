@@ -8,7 +8,7 @@ Rules of this file:
 * who says that it is at it has longer: a disk that dies may keep md waiting for minutes, and that
   of all nodes at the same time (docs/adr/0015);
 * a daemon that has started again has its deadline anew;
-* a late node is fenced only if writes or a repair wait for it; anything else can wait.
+* a late node that still answers is fenced only if writes or a repair wait for it.
 """
 
 from collections.abc import Iterable
@@ -92,8 +92,10 @@ class AppliedBy:
         return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
 
     def must_go(self, track: Track, life: Life) -> bool:
-        """Whether it is late, and the safety of data waits for it."""
-        return self.is_late(track, life) and _is_critical(track)
+        """Whether it is late, and the safety of data waits for it or it will never answer."""
+        if not self.is_late(track, life):
+            return False
+        return _is_critical(track) or self._membership.died_unlisted(life)
 
     def why_late(self, track: Track) -> str:
         """For whoever asked for a change that nodes are late with; '' while none is."""
