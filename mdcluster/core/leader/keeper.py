@@ -479,8 +479,17 @@ class Keeper:
         if not isinstance(cluster, ClusterState) or track.queue or track.ask:
             return
         change = self._bind(cluster) or self._follow_file(cluster, lines, file_digest)
-        if change is not None:
-            self._commits.own(change)
+        if change is None:
+            return
+        self._commits.own(change)
+        if track.stage is Stage.IDLE:
+            self._ask_for_lost_acks()
+
+    def _ask_for_lost_acks(self) -> None:
+        """A change of voters waits for acknowledgements, which a current node does not repeat."""
+        for node in sorted(filter(self._membership.alive, self._membership.up)):
+            if any(node not in track.held_by for track in self._commits.tracks.values()):
+                self._commits.catch_up(node)
 
     def _bind(self, cluster: ClusterState) -> BindVoter | None:
         """A voter nobody was bound to has been seen."""
