@@ -49,7 +49,7 @@ class Copying:
                     kind = SyncKind.RECOVER
                 position = position if kind in BY_POSITION or not array.bitmap else 0
             # The kernel driver starts no sync thread while a failure is pending.
-            array.sync = Sync(effect.serial, kind, position, has_thread=not array.failure_held)
+            array.sync = Sync(effect.serial, kind, position, has_thread=array.clean)
         self.done(effect, None)
 
     def stop_sync(self, effect: StopSync) -> None:
@@ -93,7 +93,8 @@ class Copying:
             left_out = blocks.pop(self.world.rng.randrange(planned))  # md says so
             sync.left_out |= array.whole(1 << left_out)
         self.world.load["windows"] += 1
-        sync.copying, sync.mismatched, sync.has_thread = True, 0, True
+        sync.copying, sync.mismatched = True, 0
+        sync.has_thread |= array.clean  # as in start_sync
         self._copy_next(effect, array, sync, deque(blocks), (planned, 0))
 
     def _cut_short(self, effect: LimitSync, sync: Sync, planned: int) -> bool:
