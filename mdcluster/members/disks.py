@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from mdcluster.blockdev import attribute
+
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")
 SYS: Final = Path("/sys")
@@ -45,6 +47,23 @@ def is_covered(number: int, sys: Path = SYS, udev: Path = UDEV) -> bool:
         return _ONE_PATH in (udev / f"b{name}").read_text(errors="replace").splitlines()
     except OSError:
         return False
+
+
+def multipath_wwids(sys: Path = SYS) -> frozenset[str]:
+    """The WWIDs of this host's multipath maps, including maps without any path."""
+    uuids = (attribute(device, "dm/uuid") for device in sys.glob("block/dm-*"))
+    return frozenset(one.removeprefix("mpath-") for one in uuids if one.startswith("mpath-"))
+
+
+def is_path_of(wwids: frozenset[str], number: int, sys: Path = SYS) -> bool:
+    """Whether it leads to the disk of one of these maps, even before udev has seen it."""
+    if not wwids:
+        return False
+    device = (sys / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    disk = device.parent if attribute(device, "partition") else device
+    # multipath writes the type of a SCSI designator as its number; NVMe names stay as they are.
+    scsi = attribute(disk, "device/wwid").replace("naa.", "3", 1).replace("eui.", "2", 1)
+    return (scsi or attribute(disk, "wwid")) in wwids
 
 
 def name_everywhere(path: str, dev: Path = DEV) -> str:

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from mdcluster.config.settings import PARTITIONS
 from mdcluster.core.model import ArrayId, DeviceId, Stamp
-from mdcluster.members.disks import is_covered, listed
+from mdcluster.members.disks import is_covered, is_path_of, listed, multipath_wwids
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonceblock import (
     Nonce,
@@ -215,6 +215,8 @@ def hold(path: str) -> Hold:
     except OSError as error:
         if error.errno == errno.EBUSY:
             text = f"{path}: Device or resource busy (mounted, or in use by an array)"
+            if is_path_of(multipath_wwids(), identity_of(path)[1]):
+                text = f"{path} is one path of a multipath device; name the map (multipath -ll)"
             raise MembersError(text) from None
         raise MembersError(f"{path}: cannot be opened: {error.strerror}") from None
 
@@ -223,7 +225,7 @@ def candidates(patterns: Iterable[str], hints: Iterable[str] = ()) -> tuple[str,
     """Existing devices: the hints, then what globs match and directories hold, or PARTITIONS lists;
     at most MAX_DEVICES, each once however many names it has, and none below another one."""
     found: dict[Identity, str] = {}
-    names = [*hints]
+    names, wwids = [*hints], multipath_wwids()
     for pattern in patterns:
         names += islice(_expand(pattern), MAX_DEVICES)
     for name in names:
@@ -233,7 +235,9 @@ def candidates(patterns: Iterable[str], hints: Iterable[str] = ()) -> tuple[str,
             identity = identity_of(name)
         except MembersError:
             continue  # a directory, a socket, a name just removed
-        if identity not in found and not (identity[0] == 0 and is_covered(identity[1])):
+        if identity in found:
+            continue
+        if identity[0] != 0 or not (is_covered(identity[1]) or is_path_of(wwids, identity[1])):
             found[identity] = name
     return tuple(found.values())
 

@@ -277,6 +277,8 @@ class Members:
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
         """Why the devices cannot be taken, or '' and the nonce written to each."""
         members = [await self._as_here(member) for member in members]
+        if lost := next((m.device for m in members if not m.path), None):
+            return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
         looks = await self.registry.look_all(m.path for m in members)
         if adopt is not None:
             problem = await self._adopted_otherwise(adopt, force)
@@ -346,13 +348,19 @@ class Members:
         arrays = self.arrays()
         if not any(a.member(member.device) or a.former(member.device) for a in arrays):
             return member
-        if self.registry.path_of(member.device) is None:
-            await self.registry.scan()
         path = self.registry.path_of(member.device)
+        if path is None or (await self.registry.look(path, probe=False)).device != member.device:
+            await self.registry.scan()  # a disk that returns may have another name
+            path = self.registry.path_of(member.device)
         return member if path is None else replace(member, path=path)
 
     async def _mark(self, array: ArrayId, member: NewMember, seen: Look) -> Marked | str:
-        call = partial(mark, seen, array, member, self._gate.check)
+        # The local md keeps its exclusive claim on a faulty member until that is removed.
+        attached = any(
+            state.member(member.device) and any(life.node == self._me for life in state.running)
+            for state in self.arrays()
+        )
+        call = partial(mark, seen, array, member, self._gate.check, exclusive=not attached)
         try:
             marked = await self.workers.run(member.path, self._timing.write_deadline_ms, call)
         except MdclusterError as error:

@@ -157,13 +157,15 @@ def _went_on(seen: Look, state: ArrayState | None) -> bool:
     return failed and (ROLE_FAULTY in roles or not told.guarded)
 
 
-def mark(seen: Look, array: ArrayId, member: NewMember, check: Check) -> Marked:
+def mark(
+    seen: Look, array: ArrayId, member: NewMember, check: Check, *, exclusive: bool = True
+) -> Marked:
     """Write the nonce and read it back. Raises MembersError, MetadataError, or as `check` does.
 
     seen: as it was found free. Another change may have taken it since: then it is not marked.
     """
     path = seen.path
-    held = hold(path)
+    held = hold(path) if exclusive else Hold()
     try:
         now = look(path)
         if (now.superblock, now.nonce) != (seen.superblock, seen.nonce):
