@@ -365,6 +365,7 @@ class Service:
             cluster_name=settings.cluster_name,
             now_ms=boottime_ms(),
             local_fault=settings.policy.local_fault,
+            degraded_wait_ms=settings.policy.degraded_wait_ms,
             limits=_sync_limits(settings),
             lease_before_ms=lease_before_ms,
             serial_holds=driver.serial_holds,

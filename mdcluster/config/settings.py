@@ -62,6 +62,7 @@ class Policy:
 
     local_fault: str = "fail"
     stop: str = "cluster"  # or "node": where plain --stop and --assemble act
+    degraded_wait_ms: int = 3000
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,7 +274,11 @@ _SECTIONS: dict[str, _Checks] = {
     "timing": {f.name: _integer(*limits(f.name)) for f in fields(Timing)},
     "paths": {f.name: _path for f in fields(Paths)},
     "driver": {"kind": _choice("embedded", "kernel"), "members": _globs},
-    "policy": {"local_fault": _choice("fail", "leave"), "stop": _choice("cluster", "node")},
+    "policy": {
+        "local_fault": _choice("fail", "leave"),
+        "stop": _choice("cluster", "node"),
+        "degraded_wait_ms": _integer(1000, 86_400_000),
+    },
     "resync": {
         "speed_max_kib": _integer(0, SPEED_KIB_MAX),
         "window_min_kib": _integer(*WINDOW_KIB_LIMITS),

@@ -60,7 +60,7 @@ from mdcluster.core.events import (
 )
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.foresight import Foresight
-from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.keeper import DEGRADED_WAIT_MS, Keeper
 from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.ledger import Ledger
@@ -170,6 +170,7 @@ class Node:
         configured_timing: Timing | None = None,
         reset_timing: bool = False,
         version: str = "",
+        degraded_wait_ms: int = DEGRADED_WAIT_MS,
     ) -> None:
         """start: number of this start of the daemon. outlives: md runs on without the daemon, and
         so does the life; inherited: what md was found to run, all of it held whole.
@@ -197,6 +198,7 @@ class Node:
         self.ledger.on_cluster = self.upgrade.on_cluster
         self._compose()
         self._compose_writer(local_fault, limits or SyncLimits())
+        self.keeper.degraded_wait_ms = degraded_wait_ms
         self._inherit(frozenset(inherited))
         self._handlers = routes.event_handlers(self)
         self._messages = routes.message_handlers(self)

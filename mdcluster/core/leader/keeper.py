@@ -7,7 +7,7 @@ Rules of this file:
   beside an earlier life of its own node;
 * a pass begins or goes on only after every listed life has answered in this term or was
   fenced: an old writer's kernel may still be copying;
-* a member that no node can find is failed, after DEGRADED_WAIT_MS, so that an array starts
+* a member that no node can find is failed, after `degraded_wait_ms`, so that an array starts
   degraded rather than never, and only if its data survive without all of those: storage may
   come later than its hosts;
 * a size that changes is settled once every node has the new one, before any pass begins;
@@ -113,6 +113,8 @@ class Keeper:
         self._next_join_ms: dict[tuple[ArrayId, Life], tuple[int, int]] = {}
         self._began: set[tuple[ArrayId, int]] = set()  # passes begun in this term
         self._hand_over_ms = 0  # not before, to a node that runs what this one does not
+        self.degraded_wait_ms = DEGRADED_WAIT_MS
+        self._waited: set[ArrayId] = set()  # a second missing member does not double the wait
         self.stopping = False  # no new passes: the role is being handed over
 
     # --- a term begins and ends -----------------------------------------------------------
@@ -122,6 +124,7 @@ class Keeper:
         self._hand_over_ms = self._env.now_ms + HAND_OVER_WAIT_MS
         self._began = set()
         self.absent, self.unable = {}, {}
+        self._waited = set()
         self._next_join_ms = {}
 
     def end_term(self) -> None:
@@ -315,6 +318,8 @@ class Keeper:
 
     def _found_all(self, state: ArrayState) -> None:
         """Who runs an array lacks nothing of it any more."""
+        if state.running or not state.active:
+            self._waited.discard(state.uuid)
         absence = self.absent.get(state.uuid)
         if absence is not None:
             for life in state.running:
@@ -337,16 +342,25 @@ class Keeper:
         able = self._candidates() - self.unable[state.uuid].keys()
         tried = [absence.by_life.get(life, {}) for life in able if state.is_started_on(life.node)]
         missing = sorted(set.intersection(*(set(m) for m in tried)) if tried else ())
+        wait_ms = self.degraded_wait_ms
+        if state.uuid in self._waited:
+            wait_ms = min(wait_ms, DEGRADED_WAIT_MS)
         if not survives_without(state, *missing):
             absence.since_ms = None
         elif absence.since_ms is None:
             absence.since_ms = now_ms
             self.join_at_once(state.uuid)  # the others may be there any moment
-        elif missing and now_ms - absence.since_ms >= DEGRADED_WAIT_MS:
+        elif missing and now_ms - absence.since_ms >= wait_ms:
             why = f"no node can use it: {tried[0][missing[0]]}"
             self._env.notify("member_failed", array=state.uuid, device=missing[0], why=why)
             self._commits.own(FailMember(state.uuid, missing[0], why))
             del self.absent[state.uuid]
+            self._waited.add(state.uuid)
+        elif missing and now_ms - absence.since_ms >= DEGRADED_WAIT_MS:
+            # In a long wait, the backoff must not hide a member that has arrived.
+            soon = now_ms + DEGRADED_WAIT_MS, DEGRADED_WAIT_MS
+            for key in ((state.uuid, life) for life in able):
+                self._next_join_ms[key] = min(self._next_join_ms.get(key, soon), soon)
 
     # --- passes ---------------------------------------------------------------------------
 
