@@ -155,8 +155,8 @@ class Changer:
     def grow(self) -> int:
         """mdadm's words (Grow.c); a size is told as the array has it in the end."""
         self._check_level()
-        if self._command.has("bitmap"):
-            self._set_bitmap(values.bitmap(self._command.given["bitmap"]))
+        if self._command.has("bitmap") or self._command.has("bitmap-chunk"):
+            self._set_bitmap(self._command.given)
             return 0
         args = grow_args(self._command)
         reply = self._send(Verb.GROW, args)
@@ -340,15 +340,19 @@ class Changer:
         words = {step.place: step.device for step in self._command.steps}
         return words.get(place, place)
 
-    def _set_bitmap(self, kind: str) -> None:
+    def _set_bitmap(self, given: dict[str, str]) -> None:
         """As in mdadm, asking for the present state is an error."""
         array = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail)
         device = device_of(array.name)
-        if (array.bitmap is None) == (kind == "none"):
+        kind = values.bitmap(given["bitmap"]) if "bitmap" in given else None
+        size = given.get("bitmap-chunk")
+        chunk = values.bitmap_chunk_sectors(size) if size else None
+        if kind and (array.bitmap is None) == (kind == "none"):
             found = "no bitmap found" if array.bitmap is None else "bitmap already present"
             raise RefusedError(Verb.GROW, Reason(Code.CONFLICT, f"{found} on {device}"))
-        args = GrowArgs(proposal(), array.name, bitmap=kind)
-        self._change(Verb.GROW, args, f"bitmap of {device} set to {kind}", array=array.name)
+        args = GrowArgs(proposal(), array.name, bitmap=kind, bitmap_chunk_sectors=chunk)
+        now = f"internal, with chunks of {chunk // 2}K" if chunk else kind
+        self._change(Verb.GROW, args, f"bitmap of {device} set to {now}", array=array.name)
 
     def _stop(self, array: str) -> None:
         args = StopArgs(proposal(), array, scope_of(self._command))

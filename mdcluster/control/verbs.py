@@ -202,6 +202,7 @@ class GrowArgs(NamedTuple):
     devices: tuple[str, ...] = ()
     force: bool = False
     bitmap: str | None = None  # "internal" or "none", instead of any other change
+    bitmap_chunk_sectors: int | None = None  # without `bitmap`, it replaces the present bitmap
 
 
 class MemberArgs(NamedTuple):

@@ -201,6 +201,7 @@ class Held:
     clean: bool
     problem: str
     hung: bool = False
+    write_count: int | None = None  # see MdDriver.write_count
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +231,7 @@ class SyncReached:
     next_dirty_sectors: int
     problem: str
     mismatched_sectors: int = 0
+    write_count: int | None = None  # see MdDriver.write_count
 
 
 @dataclass(frozen=True, slots=True)

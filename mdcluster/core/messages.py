@@ -321,6 +321,7 @@ class HoldAck:
     lo_sectors: int
     hi_sectors: int
     problem: Words
+    idle: bool = added(False, since=4, optional=True)  # no recent writes: windows may be large
 
 
 # --- people -----------------------------------------------------------------------------

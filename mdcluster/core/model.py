@@ -587,6 +587,7 @@ class SetBitmap:
     SINCE: ClassVar[int] = 3
     array: ArrayId
     on: bool
+    chunk_sectors: int = added(0, since=4)  # of the bitmaps that are added; 0: as before
 
 
 @dataclass(frozen=True, slots=True)

@@ -195,10 +195,13 @@ class MdDriver(Protocol):
     async def why_in_use(self, array: ArrayId) -> str:
         """Why `stop` would be refused now, or ''. Changes nothing, and may overlook a user."""
 
-    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+    async def set_bitmap(
+        self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
+    ) -> None:
         """Record writes in this slot from now on, or (-1) in none. Not while a sync is started.
 
         Once a bitmap is added, every write is either complete on all members or has its bit.
+        chunk_sectors: 0 keeps the size; a new size discards the old bits.
         """
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
@@ -285,6 +288,9 @@ class MdDriver(Protocol):
         `status` is not clean; or it waits until that write is released (kernels from 6.7 on).
         HungError if it will never return.
         """
+
+    def write_count(self, array: ArrayId) -> int | None:
+        """Application writes on this node since the array started; None if they are not counted."""
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         """Beside `hold`: hold every write (a node that lost touch)."""

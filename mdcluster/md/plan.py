@@ -102,6 +102,7 @@ class ReadOnly:
 class Bitmap:
     array: ArrayId
     slot_offset_sectors: int  # -1 removes it
+    chunk_sectors: int = 0
 
 
 Step = Start | Stop | Fail | Remove | Add | TakeIn | RaidDisks | Size | ReadOnly | Bitmap
@@ -134,7 +135,8 @@ def plan(
     steps = _member_steps(status, state, paths, spectator)
     if not spectator and status.bitmap != state.writes_bitmap:
         # First, while no member recovers: the kernel has to be unfrozen for it.
-        steps = (Bitmap(state.uuid, slot_offset_sectors if state.writes_bitmap else -1), *steps)
+        slot = slot_offset_sectors if state.writes_bitmap else -1
+        steps = (Bitmap(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
     if spectator or status.shut == state.readonly:
         return steps
     shut = ReadOnly(state.uuid, state.readonly)
@@ -331,7 +333,7 @@ async def carry_out(
         elif isinstance(step, Size):
             await driver.set_size(step.array, step.size_sectors, step.shown_sectors)
         elif isinstance(step, Bitmap):
-            await driver.set_bitmap(step.array, step.slot_offset_sectors)
+            await driver.set_bitmap(step.array, step.slot_offset_sectors, step.chunk_sectors)
         elif isinstance(step, ReadOnly):
             await driver.set_read_only(step.array, step.on)
         else:

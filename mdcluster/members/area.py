@@ -280,11 +280,16 @@ def _fresh_header(member: Member, writing: Writing) -> Header:
 
 
 def _kept_header(header: Header, writing: Writing, gated: DeviceWriter) -> Header:
-    """The header, written anew if the nodes, their slots or the size have changed."""
-    nodes, covered = node_table(header.nodes, writing), array_size_sectors(writing.state)
-    if (nodes, covered) == (header.nodes, header.covered_sectors):
+    """The header, written anew if the nodes, their slots, the size or the chunk have changed."""
+    current = replace(
+        header,
+        nodes=node_table(header.nodes, writing),
+        covered_sectors=array_size_sectors(writing.state),
+        bitmap_chunk_sectors=writing.state.bitmap_chunk_sectors,
+    )
+    if current == header:
         return header
-    header = replace(header, generation=header.generation + 1, nodes=nodes, covered_sectors=covered)
+    header = replace(current, generation=header.generation + 1)
     gated.write(_place(header), cluster_area.encode_header(header))
     return header
 

@@ -14,7 +14,9 @@ from typing import Final
 from mdcluster.metadata.superblock import BLOCK
 
 MIN_CHUNK_SECTORS: Final = 128  # 64 KiB
-PAGE_CHUNK_MAX_SECTORS: Final = 4096  # 2 MiB; up to here the bits are kept within one page
+PAGE_CHUNK_MAX_SECTORS: Final = 4096  # no longer used here; kept for programs that import it
+DEFAULT_CHUNK_SECTORS: Final = 64 * 2048  # 64 MiB, as in mdadm
+CHUNKS_MIN: Final = 256
 SLOT_BYTES_MAX: Final = 1024 * 1024
 HEAD_BYTES: Final = 256
 """Of bitmap_super_t (drivers/md/md-bitmap.h), which md since Linux 6.18 has before the bits."""
@@ -35,17 +37,14 @@ def slot_bytes(covered_sectors: int, chunk_sectors: int) -> int:
 
 
 def choose_chunk_sectors(covered_sectors: int) -> int:
-    """The chunk size for an array: a power of two, 64 KiB or more.
+    """The default chunk size: 64 MiB, so that few writes have to set a bit first.
 
-    It grows until the bits fit one page of 4 KiB (a set bit then costs one small write), but for
-    that not beyond 2 MiB, the smallest window of a resync: chunks are copied whole, after a
-    node's death and where a resync was interrupted. Above 60 GiB the slot grows, up to 1 MiB
-    (15 TiB; 64 of them still lie in the head room that mdadm leaves on disks of that size), and
-    then the chunk again.
+    It is less for arrays under 16 GiB, where a few writes would otherwise mark everything, and more
+    where the bits would not fit a slot.
     """
-    chunk = MIN_CHUNK_SECTORS
-    while chunk < PAGE_CHUNK_MAX_SECTORS and slot_bytes(covered_sectors, chunk) > BLOCK:
-        chunk *= 2
+    chunk = DEFAULT_CHUNK_SECTORS
+    while chunk > MIN_CHUNK_SECTORS and covered_sectors < CHUNKS_MIN * chunk:
+        chunk //= 2
     while slot_bytes(covered_sectors, chunk) > SLOT_BYTES_MAX:
         chunk *= 2
     return chunk

@@ -63,6 +63,7 @@ from mdcluster.core.rules.adoption import adoption_problem
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.geometry import copies_of, survives_without
+from mdcluster.core.rules.statecheck import bitmap_problem
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
 from mdcluster.metadata.layout import (
@@ -275,6 +276,18 @@ def attach(args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish
     return Wish(again, args.force)
 
 
+def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
+    chunk = args.bitmap_chunk_sectors
+    if chunk is not None and (problem := bitmap_problem(chunk)):
+        raise RequestError(problem)
+    if args.bitmap is not None:
+        return (SetBitmap(state.uuid, wants_bitmap(args.bitmap), chunk or 0),)
+    adding = SetBitmap(state.uuid, True, chunk or 0)
+    if state.writes_bitmap and chunk != state.bitmap_chunk_sectors:
+        return SetBitmap(state.uuid, False), adding
+    return (adding,)
+
+
 def grow(
     args: GrowArgs, arrays: Sequence[ArrayState], looks: Looks, new_uuid: NewUuid = uuid4
 ) -> tuple[Wish, ...]:
@@ -284,10 +297,10 @@ def grow(
     What is so already, since it was asked for before and cut short, is left out."""
     state = find_array(arrays, args.array)
     asked = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
-    if args.bitmap is not None:
+    if args.bitmap is not None or args.bitmap_chunk_sectors is not None:
         if any(asked) or args.devices:
             raise RequestError("a bitmap change cannot be combined with other changes")
-        return (Wish(SetBitmap(state.uuid, wants_bitmap(args.bitmap))),)
+        return tuple(map(Wish, _bitmap_changes(args, state)))
     if sum(asked) != 1:
         raise RequestError(
             "cannot change component size at the same time as other changes: give either a number "

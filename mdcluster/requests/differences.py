@@ -117,6 +117,10 @@ def _array_differences(before: ArrayState | None, after: ArrayState, names: Name
         yield from _figure(what, figure, before, after)
     if before is not None or not after.writes_bitmap:
         yield from _figure("bitmap", lambda s: s.bitmap.value, before, after)
+    if before is not None:
+        yield from _figure(
+            "bitmap chunk", lambda s: f"{s.bitmap_chunk_sectors // 2}K", before, after
+        )
     if before is not None and before.active and after.active:
         for node, name in sorted(names.nodes.items()):
             if before.is_started_on(node) != after.is_started_on(node):

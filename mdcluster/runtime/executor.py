@@ -409,13 +409,15 @@ class Executor:
     async def _hold(self, effect: HoldRange) -> None:
         """An array that does not run here holds every range; it is remembered for its start."""
         array, clean, problem, hung = effect.array, True, "", False
+        count = None
         try:
             if self._runs(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
                 clean = self._driver.status(array).clean
+                count = self._driver.write_count(array)
         except FORESEEN as error:
             clean, problem, hung = False, text_of(error), isinstance(error, HungError)
-        self._feed(Held(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung))
+        self._feed(Held(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung, count))
 
     async def _pin_reads(self, effect: PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on)
@@ -468,6 +470,7 @@ class Executor:
             return
         try:
             step = await self._driver.limit_sync(array, effect.hi_sectors)
+            count = self._driver.write_count(array)
         except FORESEEN as error:
             self._feed(SyncReached(array, serial, 0, 0, 0, 0, text_of(error)))
             return
@@ -481,6 +484,7 @@ class Executor:
                 step.next_dirty_sectors,
                 "",
                 step.mismatched_sectors,
+                count,
             )
         )
 

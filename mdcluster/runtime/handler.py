@@ -446,7 +446,7 @@ class Handler:
         answer = await asyncio.shield(each)
         if answer is not None and answer.state == "refused":
             raise RequestError(answer.text)
-        for wish in wishes:
+        for wish in wishes[-1:] if verb is Verb.GROW else wishes:  # its last step has the result
             await self._follow_up(wish, stopped)
         await self._around.shown()
         sink.done(answer.text if answer is not None else "", self._outcome(args, wishes))

@@ -188,8 +188,7 @@ def _check_create_values(given: dict[str, str]) -> None:
             check(given[name])
     if "nodes" in given and given.get("bitmap") != "clustered":
         raise UsageError("--nodes argument only compatible with --bitmap=clustered", 1)
-    if values.bitmap_of(given) == "none" and "bitmap-chunk" in given:
-        raise UsageError("--bitmap=none and --bitmap-chunk contradict each other: give one of them")
+    _check_bitmap(given)
 
 
 def _check_create_devices(command: Command, disks: int, spares: int) -> None:
@@ -263,9 +262,9 @@ def _check_manage(command: Command) -> None:
 def _check_grow(command: Command) -> None:
     """Source: mdadm Grow.c (Grow_reshape)."""
     given = command.given
-    if "level" in given and not {"size", "raid-devices", "bitmap"} & set(given):
+    if "level" in given and not {"size", "raid-devices", "bitmap", "bitmap-chunk"} & set(given):
         raise UsageError("changing the level would require moving data", REFUSED_EXIT)
-    if "bitmap" in given:
+    if "bitmap" in given or "bitmap-chunk" in given:
         _check_grow_bitmap(command)
         return
     if "size" in given and "raid-devices" in given:
@@ -298,7 +297,14 @@ def _check_grow_bitmap(command: Command) -> None:
         raise UsageError(
             "--bitmap changes cannot be used with other geometry changes in --grow mode", 1
         )
-    values.bitmap(command.given["bitmap"])
+    _check_bitmap(command.given)
+
+
+def _check_bitmap(given: dict[str, str]) -> None:
+    if values.bitmap_of(given) == "none" and "bitmap-chunk" in given:
+        raise UsageError("--bitmap=none and --bitmap-chunk contradict each other: give one of them")
+    if "bitmap-chunk" in given:
+        values.bitmap_chunk_sectors(given["bitmap-chunk"])
 
 
 def _no_doubles(devices: Sequence[str]) -> None:

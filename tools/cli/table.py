@@ -257,8 +257,8 @@ _SHAPES: Final = (
            why="every node has its own bitmap on each member; with none, the crash of any "
            "node is followed by a full resync"),
     Option("bitmap-chunk", "amount of data covered by one bitmap bit", "SIZE", modes=_SHAPE,
-           standing=_DIFFERS, why="the default is smaller than in mdadm",
-           refused={Mode.GROW: "the bitmap chunk size cannot be changed"}),
+           standing=_DIFFERS, why="the default is 64M, and less for arrays under 16G; with "
+           "--grow it replaces the present bitmap"),
     Option("write-behind", "limit of outstanding writes to write-mostly members", "[N]",
            modes=_SHAPE, standing=_REFUSED, why=_SAME_ON_ALL),
     Option("write-journal", "device for a journal", "DEVICE", modes=_CREATE, standing=_REFUSED,

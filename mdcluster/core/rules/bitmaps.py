@@ -3,17 +3,27 @@
 Bitmaps are trusted only while every node records its writes. So one commit removes them, but adding
 them takes two: PENDING makes the nodes record, and INTERNAL follows once all of them do. Slots stay
 assigned without bitmaps, so that they can be added back while the array is in use.
+
+The chunk size changes only as bitmaps are added: no node uses bits of the old size then.
 """
 
 from dataclasses import replace
 
 from mdcluster.core.model import ArrayState, BitmapMode, SetBitmap
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.geometry import needs_sync
+from mdcluster.core.rules.geometry import needs_sync, pages_needed
+from mdcluster.core.rules.statecheck import bitmap_problem
+
+CHUNK_MAX_SECTORS = 1 << 22
+"""2 GiB: md stores the size in bytes, in 32 bits."""
 
 
 def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
     """The state with or without bitmaps, or the reason why not."""
+    if change.chunk_sectors not in (0, state.bitmap_chunk_sectors):
+        state = replace(state, bitmap_chunk_sectors=change.chunk_sectors)
+        if problem := _in_use(state, change) or _chunk_problem(state):
+            return problem
     if change.on == state.writes_bitmap:
         return state
     if kind := state.sync.kind if state.sync else needs_sync(state):
@@ -21,6 +31,27 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
         first = "" if state.running else "assemble it and "
         return Reason(Code.BUSY, cause, f"{first}run mdcadm --wait {state.name} first")
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
+
+
+def _in_use(state: ArrayState, change: SetBitmap) -> str:
+    if change.on and not state.writes_bitmap:
+        return ""
+    cause = f"the bitmap chunk of {state.name} can change only as its bitmap is added"
+    return Reason(Code.CONFLICT, cause, "use --bitmap-chunk without --bitmap")
+
+
+def _chunk_problem(state: ArrayState) -> str:
+    least = chunk = state.bitmap_chunk_sectors
+    if problem := bitmap_problem(chunk):
+        return problem
+    while pages_needed(replace(state, bitmap_chunk_sectors=least)) > state.slot_pages:
+        least *= 2
+    if least != chunk:
+        return (
+            f"a bitmap chunk of {chunk // 2}K does not fit the bitmap slots of {state.name}; "
+            f"use at least {least // 2}K"
+        )
+    return "the bitmap chunk is too large; use at most 2G" if chunk > CHUNK_MAX_SECTORS else ""
 
 
 def settle_bitmap(state: ArrayState) -> ArrayState:

@@ -386,7 +386,7 @@ class EmbeddedArray:
 
     # --- the bitmap slot --------------------------------------------------------------------
 
-    async def set_bitmap(self, slot_offset_sectors: int) -> None:
+    async def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
         """Record writes in this slot, or (-1) in none."""
         end = self.geometry.array_sectors
         async with self.writes.locked(0, end):
@@ -394,6 +394,8 @@ class EmbeddedArray:
                 self.slot_offset_sectors = slot_offset_sectors
                 try:
                     await self._flush_members()
+                    if chunk_sectors not in (0, self.bitmap.chunk_sectors):
+                        self.bitmap = await self.bitmap.replaced(chunk_sectors)
                     await self.bitmap.rewrite()
                     if not self.finished_everywhere:  # a member lacks writes that have no bits
                         await self.bitmap.need(0, end)

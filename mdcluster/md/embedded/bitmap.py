@@ -103,6 +103,19 @@ class SlotBitmap:
         self._touch(0, 8 * self.size_bytes)
         await self._commit()
 
+    async def replaced(self, chunk_sectors: int) -> "SlotBitmap":
+        """An empty successor with another chunk size. This one writes nothing any more."""
+        async with self._clearing, self._lock:  # a cancelled write could still land
+            await self.close()
+        return SlotBitmap(
+            self.covered_sectors,
+            chunk_sectors,
+            self.size_bytes,
+            self._write,
+            self._prepare_clear,
+            self._clear_after_s,
+        )
+
     def reaches(self, covered_sectors: int) -> bool:
         """Whether the slot has room for the bits of so many sectors."""
         return raw.slot_bytes(covered_sectors, self.chunk_sectors) <= self.size_bytes

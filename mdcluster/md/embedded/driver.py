@@ -311,9 +311,11 @@ class EmbeddedDriver:
             self._refuse_in_sync(array, "its size")
         await self._of(array).array.set_size(size_sectors, shown_sectors)
 
-    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+    async def set_bitmap(
+        self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
+    ) -> None:
         self._refuse_in_sync(array, "its bitmap")
-        await self._of(array).array.set_bitmap(slot_offset_sectors)
+        await self._of(array).array.set_bitmap(slot_offset_sectors, chunk_sectors)
 
     def _refuse_in_sync(self, array: ArrayId, what: str) -> None:
         running = self._of(array)
@@ -330,6 +332,9 @@ class EmbeddedDriver:
         writes.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
             await writes.drain()
+
+    def write_count(self, array: ArrayId) -> int | None:
+        return self._of(array).array.writes.count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         """In force at once; returns when what was in flight has drained."""

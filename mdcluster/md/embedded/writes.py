@@ -50,6 +50,7 @@ class Writes:
         self.all_held = False
         self.pending = False
         self.starting = True
+        self.count = 0
         self._closed = False
         self._locked: set[tuple[int, int]] = set()
         self._in_flight: set[Ticket] = set()
@@ -70,6 +71,7 @@ class Writes:
             await (self._changed if shut else self._settled).wait()
         ticket = Ticket(lo_sectors, hi_sectors)
         self._in_flight.add(ticket)
+        self.count += 1
         return ticket
 
     def leave(self, ticket: Ticket) -> None:

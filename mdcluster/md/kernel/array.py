@@ -135,12 +135,14 @@ class KernelArray(KernelMembers):
             put("chunk_size", state.chunk_sectors * 512)
         put("component_size", state.size_sectors // 2)
 
-    def _configure_bitmap(self, slot_offset_sectors: int, *, has_head: bool) -> None:
+    def _configure_bitmap(
+        self, slot_offset_sectors: int, *, has_head: bool, fresh: bool = False
+    ) -> None:
         """Everything but its location, which makes md use it."""
         self.slot = OwnSlot(self, slot_offset_sectors, has_head=has_head)
         for member in self.members.values():
             if not member.failed:
-                self.slot.lay_out(member.path)
+                self.slot.lay_out(member.path, fresh=fresh)
         if not has_head:
             put = self.dir.write
             put("bitmap/metadata", "external")
@@ -150,7 +152,7 @@ class KernelArray(KernelMembers):
         self.slot.load()
         self.note_members()
 
-    def set_bitmap(self, slot_offset_sectors: int) -> None:
+    def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
         """Add a bitmap to the running array, or (-1) remove it."""
         if self.syncing:
             raise DriverError(f"array {self.name}: cannot change its bitmap during a sync")
@@ -164,8 +166,11 @@ class KernelArray(KernelMembers):
                 if slot_offset_sectors < 0:
                     self._move_bitmap("none")
                 else:
+                    fresh = chunk_sectors not in (0, self.state.bitmap_chunk_sectors)
+                    if fresh:
+                        self.state = replace(self.state, bitmap_chunk_sectors=chunk_sectors)
                     self._configure_bitmap(
-                        slot_offset_sectors, has_head=kernel_version() >= (6, 18)
+                        slot_offset_sectors, has_head=kernel_version() >= (6, 18), fresh=fresh
                     )
                     self._move_bitmap(f"+{slot_offset_sectors}")
             finally:

@@ -64,8 +64,11 @@ class OwnSlot:
         """The room of the slot."""
         return self._bytes // _SECTOR
 
-    def lay_out(self, path: str) -> None:
-        """On a member that md is to write the bits to: it takes what it wants there for granted."""
+    def lay_out(self, path: str, *, fresh: bool = False) -> None:
+        """On a member that md is to write the bits to: it takes what it wants there for granted.
+
+        fresh: discard the bits that are there.
+        """
         at_bytes = self.offset_sectors * _SECTOR
         if self._head and self._count > 8 * (self._bytes - len(self._head)):
             raise DriverError(
@@ -76,7 +79,8 @@ class OwnSlot:
         try:
             with DeviceReader(path) as reader:
                 found = reader.read(at_bytes, self._bytes)
-            for data in slot.laid_out(found, self._head):
+            empty = self._head.ljust(self._bytes, b"\0")
+            for data in (empty,) if fresh else slot.laid_out(found, self._head):
                 with DeviceWriter(path, lambda: None) as writer:  # this node's own: no gate
                     writer.write(at_bytes, data)
         except MetadataError as error:

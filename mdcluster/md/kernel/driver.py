@@ -251,9 +251,11 @@ class KernelDriver:
                 return why and f"array {target.name} is in use on this node ({why})"
             await asyncio.sleep(PROBED_TRY_S)
 
-    async def set_bitmap(self, array: ArrayId, slot_offset_sectors: int) -> None:
+    async def set_bitmap(
+        self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
+    ) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.set_bitmap(slot_offset_sectors))
+        await self._run(target, lambda: target.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """With force: users of a kernel's array cannot be cut off; their writes are held for good,
@@ -367,6 +369,9 @@ class KernelDriver:
             raise DriverError(f"array {target.name}: {why}")
         if not why:  # else `activate` sees to it
             await self._suspend(target)
+
+    def write_count(self, array: ArrayId) -> int | None:
+        return self._of(array).array.dir.write_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         target = self._of(array).array

@@ -232,6 +232,13 @@ class ArrayDir:
         """Whether md has what a program has read or written, and did not answer yet."""
         return any(_numbers(self.path.parent / "inflight"))
 
+    @property
+    def write_count(self) -> int | None:
+        """Writes that md has completed; None if the statistics are switched off."""
+        block = self.path.parent
+        counted = _numbers(block / "stat")
+        return counted[4] if counted and any(_numbers(block / "queue/iostats")) else None
+
     def member(self, name: str) -> MemberDir:
         return MemberDir(self.path / f"dev-{name}")
 

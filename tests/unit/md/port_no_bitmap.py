@@ -92,3 +92,13 @@ class NoBitmapSuite:
         await write
         await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0])
         assert await write_sets_bit(lab, 1)
+
+    async def test_no_bitmap_then_larger_chunks(self, lab):
+        await lab.start(array())
+        assert await write_sets_bit(lab, 0)
+        await lab.driver.set_bitmap(ARRAY, -1)
+        await lab.driver.set_bitmap(ARRAY, SLOT_SECTORS[0], 4 * CHUNK_SECTORS)
+        before = lab.driver.write_count(ARRAY)
+        await lab.write(5 * CHUNK_SECTORS * SECTOR, os.urandom(BLOCK))
+        assert lab.slot_of(device(0))[0] == lab.slot_of(device(1))[0] == 0b10
+        assert lab.driver.write_count(ARRAY) > before

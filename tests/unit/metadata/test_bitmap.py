@@ -89,3 +89,11 @@ def test_slots_are_bounded_for_any_array(covered_sectors: int) -> None:
     assert slot * 8 * chunk >= covered_sectors
     if chunk <= bitmap.PAGE_CHUNK_MAX_SECTORS // 2:
         assert slot == 4096
+
+
+@pytest.mark.parametrize(
+    ("size_mib", "chunk_kib"),
+    [(8, 64), (1024, 4096), (16383, 32768), (16384, 65536), (100 << 20, 65536), (1 << 30, 262144)],
+)
+def test_default_chunk(size_mib, chunk_kib):
+    assert bitmap.choose_chunk_sectors(size_mib * 2048) == 2 * chunk_kib

@@ -141,6 +141,9 @@ class FakeDriver:
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         return self.waits_for if reshape else ""
 
+    def write_count(self, array):
+        return None
+
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         return from_sectors + 64
 
