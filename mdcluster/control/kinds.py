@@ -30,6 +30,7 @@ KINDS: Final[dict[str, str]] = {
     "preempted": "a persistent reservation locks this node out of a member",
     "quorum_restored": "--continue-without has ended",
     "quorum_waived": "this node continues without its only peer",
+    "re_add_scheduled": "the writer will try to re-add a failed member",
     "refused": "this daemon or the writer refused a change",
     "stalled": "this daemon was stalled",
     "state_directory_failed": "this node cannot write its state directory",

@@ -96,6 +96,7 @@ class Member:
     # the bitmaps still tell all that it has missed, so it may be re-added
     replacement: bool = False  # RECOVERING: another one is in sync in its role until it is, too
     left_at: Stamp = ZERO  # when it failed last it showed a commit at least this new
+    io_error: bool = added(False, since=4)  # FAULTY by an error, not by a command
 
 
 class SyncKind(StrEnum):
@@ -453,6 +454,7 @@ class FailMember:
     why: Words
     seen_by: NodeId | None = None  # None: an administrator's command, or what it holds is in doubt
     rewritten: bool = False  # Doubt.REWRITTEN: no bitmap tells what it holds
+    io_error: bool = added(False, since=4, optional=True)  # allows an automatic re-add
 
 
 @dataclass(frozen=True, slots=True)
@@ -476,6 +478,7 @@ class ReAddMember:
     array: ArrayId
     device: DeviceId
     path: str
+    automatic: bool = added(False, since=4)  # by policy; found by its UUID, so path is empty
 
 
 @dataclass(frozen=True, slots=True)

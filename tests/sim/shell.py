@@ -242,7 +242,8 @@ class ArrayShell(Copying):
         claimed: list[tuple[DeviceId, bytes]] = []
         disks: list[Disk] = []
         for member in effect.members if not problem else ():
-            disk = self.world.disks.get(member.path)
+            world = self.world
+            disk = world.disks.get(member.path) if member.path else world.disk_of(member.device)
             if disk is None or not disk.writes_for(self.host.index):
                 problem = f"{member.path}: cannot be written"
                 continue
@@ -319,7 +320,8 @@ class ArrayShell(Copying):
 
     def _prove(self, claim: Claim) -> tuple[Stamp | None, str]:
         if claim.nonce:
-            disk = self.world.disks.get(claim.path)
+            world = self.world
+            disk = world.disks.get(claim.path) if claim.path else world.disk_of(claim.device)
             good = disk is not None and disk.reads_for(self.host.index)
             if not good or disk is None or disk.nonce != claim.nonce:
                 return None, f"{claim.path} does not show the nonce"

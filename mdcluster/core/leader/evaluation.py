@@ -25,6 +25,7 @@ from mdcluster.core.model import (
     DeviceId,
     EndLife,
     EraseDevice,
+    FailMember,
     ForgetArray,
     HandOver,
     JoinRunner,
@@ -84,6 +85,8 @@ class Evaluation:
             return replace(
                 cluster, level=change.level, timing=change.timing, next_timing=change.next_timing
             )
+        if isinstance(change, FailMember) and cluster.level < 4:
+            change = replace(change, io_error=False)  # older nodes could not store it
         if isinstance(change, AdoptArray):
             serial = last_serial(self._ledger.cluster, change.array)
             change = replace(change, state=replace(change.state, last_serial=serial))

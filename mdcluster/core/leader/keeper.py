@@ -23,6 +23,7 @@ from mdcluster.core.events import Line
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.preparing import Missing
+from mdcluster.core.leader.readding import ReAdder
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.leader.windows import resume_point
@@ -104,6 +105,7 @@ class Keeper:
         self._replica = replica
         self._holds = holds
         self._moves_alone = moves_alone
+        self.re_adder = ReAdder(env)
         self.passes: dict[ArrayId, Pass] = {}
         self.leftovers: dict[ArrayId, Announcer] = {}  # holds without a pass that lets them go
         self._resting: dict[ArrayId, Callable[[], None]] = {}  # what waits for a pass to rest
@@ -179,6 +181,8 @@ class Keeper:
             pass_.resume(RESTING)  # what it was to rest for was refused after all
         if settled and not self.stopping and not self._lets_go(state):
             self._tend_shape_and_pass(state)
+            if attempt := self.re_adder.next_attempt(state):
+                self._commits.own(attempt)
 
     def _tend_shape_and_pass(self, state: ArrayState) -> None:
         """Every listed node has applied what is committed, and nothing else is to be."""
@@ -353,7 +357,7 @@ class Keeper:
         elif missing and now_ms - absence.since_ms >= wait_ms:
             why = f"no node can use it: {tried[0][missing[0]]}"
             self._env.notify("member_failed", array=state.uuid, device=missing[0], why=why)
-            self._commits.own(FailMember(state.uuid, missing[0], why))
+            self._commits.own(FailMember(state.uuid, missing[0], why, io_error=True))
             del self.absent[state.uuid]
             self._waited.add(state.uuid)
         elif missing and now_ms - absence.since_ms >= DEGRADED_WAIT_MS:

@@ -233,7 +233,7 @@ class Preparing:
             for device, stamp in reply.found:
                 if device == member.device and stamp < member.left_at:
                     return (
-                        f"{change.path} is an old copy of the member: it has events "
+                        f"{change.path or device} is an old copy of the member: it has events "
                         f"{stamp.events}, but the member had events {member.left_at.events} when "
                         "it failed; --remove and --add it for a full recovery"
                     )

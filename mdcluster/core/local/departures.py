@@ -94,7 +94,7 @@ class Departures:
     ) -> None:
         """One in doubt goes whatever others say of it: they may read what is wrong."""
         seen_by = None if doubt else self._env.me.node
-        change = FailMember(array, device, why, seen_by, doubt is Doubt.REWRITTEN)
+        change = FailMember(array, device, why, seen_by, doubt is Doubt.REWRITTEN, io_error=True)
 
         def outcome(state: str, text: str) -> None:
             if state == "refused":

@@ -366,7 +366,8 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     if member is None:
         return _no_such(state, change.device, "set faulty")
     if member.state is MemberState.FAULTY:
-        return state
+        overrules = member.io_error and not change.io_error  # --fail keeps it out for good
+        return state.with_member(replace(member, io_error=False)) if overrules else state
     if not survives_without(state, change.device):
         return Reason(
             Code.LAST_COPY,
@@ -390,6 +391,7 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
         by_bitmap=told,
         replacement=False,
         left_at=context.projected,
+        io_error=change.io_error,
     )
     if member.state is MemberState.IN_SYNC:
         state = recover_again(inherit(state, member))
@@ -458,7 +460,7 @@ def _free_number(state: ArrayState) -> int:
 def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayState | str:
     former = state.former(change.device)
     member = state.member(change.device) or former
-    refused = f"{state.name}: --re-add of {change.path} is not possible"
+    refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
     if member is None:
         return Reason(Code.NOT_FOUND, f"{refused}: it is not a member; use --add")
     if former is not None and len(state.members) >= MEMBERS_MAX:
@@ -467,6 +469,8 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         )
     if member.state is not MemberState.FAULTY:
         return f"{refused}: it is already {member.state.words}"
+    if change.automatic and not _failed_by_error(state, change.device):
+        return Reason(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
     if _spares_wait(state):
         return Reason(Code.BUSY, f"{refused} now: {_BITS_FIRST}")
     vacant = vacant_roles(state)
@@ -486,6 +490,12 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
     return _with_recovering(state, member, vacant[0])
 
 
+def _failed_by_error(state: ArrayState, device: DeviceId) -> bool:
+    """Checked at the commit: a command may have overtaken the automatic re-add."""
+    member = state.member(device)
+    return member is not None and member.io_error
+
+
 def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> ArrayState | str:
     new = replacement_for(state, change)
     if isinstance(new, str):
@@ -497,7 +507,7 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
 
 def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState:
     """The member takes the role; a pass that began without it is over."""
-    joined = replace(member, role=role, state=MemberState.RECOVERING)
+    joined = replace(member, role=role, state=MemberState.RECOVERING, io_error=False)
     return replace(state, sync=None).with_member(joined)
 
 

@@ -1,0 +1,69 @@
+"""When the writer re-adds members that I/O errors have failed (`[policy] auto_re_add`).
+
+An attempt is an ordinary ReAddMember: every node must reach the member, and the bitmaps must cover
+what it missed. The backoff is not replicated, so another writer starts with the shortest delay.
+"""
+
+from dataclasses import dataclass
+
+from mdcluster.core.env import Env
+from mdcluster.core.model import ArrayState, DeviceId, Member, ReAddMember, Stamp
+
+RETRY_MAX_MS = 60_000
+"""Longest interval between attempts while a member is unreachable."""
+DELAY_MAX_MS = 3_600_000
+"""Longest delay for a flapping member. One that works for this long no longer counts as such."""
+
+
+@dataclass(slots=True)
+class _Backoff:
+    failure: Stamp  # Member.left_at, which tells one failure from the next
+    delay_ms: int
+    retry_ms: int
+    due_ms: int | None  # None: given up
+    last_faulty_ms: int
+
+
+class ReAdder:
+    """Schedules the attempts for all arrays."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._backoffs: dict[DeviceId, _Backoff] = {}
+        self.delay_ms: int | None = None  # before a first attempt; None: the policy is off
+
+    def next_attempt(self, state: ArrayState) -> ReAddMember | None:
+        """The proposal that is due now, which then counts as attempted."""
+        if self.delay_ms is None or state.still or not state.running:
+            return None
+        now_ms = self._env.now_ms
+        for member in state.members:
+            if not member.io_error:
+                continue
+            backoff = self._backoffs.get(member.device)
+            if backoff is None or backoff.failure != member.left_at:
+                backoff = self._schedule(state, member, self.delay_ms)
+            backoff.last_faulty_ms = now_ms
+            if backoff.due_ms is not None and now_ms >= backoff.due_ms:
+                backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
+                # A hopeless attempt is made once: its refusal tells the administrator what to do.
+                backoff.due_ms = now_ms + backoff.retry_ms if member.by_bitmap else None
+                return ReAddMember(state.uuid, member.device, "", automatic=True)
+        return None
+
+    def _schedule(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
+        now_ms = self._env.now_ms
+        self._backoffs = {
+            device: backoff
+            for device, backoff in self._backoffs.items()
+            if now_ms - backoff.last_faulty_ms < DELAY_MAX_MS
+        }
+        before = self._backoffs.get(member.device)
+        delay_ms = first_ms if before is None else min(2 * before.delay_ms, DELAY_MAX_MS)
+        backoff = _Backoff(member.left_at, delay_ms, first_ms, now_ms + delay_ms, now_ms)
+        self._backoffs[member.device] = backoff
+        if member.by_bitmap:
+            self._env.notify(
+                "re_add_scheduled", array=state.uuid, device=member.device, delay_ms=delay_ms
+            )
+        return backoff
