@@ -162,6 +162,20 @@ class BitmapMode(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A raid1 member that was split off. It is listed as FAULTY, and its role stays reserved."""
+
+    uuid: ArrayId
+    name: str
+    device: DeviceId
+    role: int
+    created_s: int
+    ready: bool = False  # no node writes to it any more
+    pause_ms: int = 0  # the longest that any node suspended writes for it
+    readers: tuple[NodeId, ...] = ()  # the nodes that may have it assembled
+
+
+@dataclass(frozen=True, slots=True)
 class ArrayState:
     """The whole committed state of one array."""
 
@@ -203,6 +217,14 @@ class ArrayState:
     stopped_on: tuple[NodeId, ...] = added(())  # otherwise all nodes but these
     bitmap: BitmapMode = added(BitmapMode.INTERNAL)
     last_check: CheckResult | None = added(None)
+    snapshot: Snapshot | None = added(None, since=4)
+
+    def is_split(self, device: DeviceId) -> bool:
+        return self.snapshot is not None and self.snapshot.device == device
+
+    @property
+    def is_splitting(self) -> bool:
+        return self.snapshot is not None and not self.snapshot.ready
 
     def is_started_on(self, node: NodeId) -> bool:
         """Whether the node is meant to run it; `running` says whether it does."""
@@ -479,6 +501,49 @@ class ReAddMember:
     device: DeviceId
     path: str
     automatic: bool = added(False, since=4)  # by policy; found by its UUID, so path is empty
+    snapshot: ArrayId | None = added(None, since=4)  # --rejoin: ends this snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class SplitMember:
+    """--split: the member stops receiving writes and becomes a snapshot."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    device: DeviceId
+    snapshot: ArrayId
+    name: str
+    now_s: int
+
+
+@dataclass(frozen=True, slots=True)
+class SettleSplit:
+    """No write to the snapshot is in flight on any node: it may be read. The writer's own."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
+    pause_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class SetSnapshotReader:
+    """The node is about to assemble the snapshot, or has stopped it."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
+    node: NodeId
+    on: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetSnapshot:
+    """--forget: the snapshot ends, and its member stays faulty."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    snapshot: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
@@ -700,6 +765,10 @@ ArrayChange = (
     | SettleSize
     | SetBitmap
     | SettleBitmap
+    | SplitMember
+    | SettleSplit
+    | SetSnapshotReader
+    | ForgetSnapshot
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness

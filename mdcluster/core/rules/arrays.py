@@ -45,6 +45,7 @@ from mdcluster.core.model import (
     EndLife,
     EndSync,
     FailMember,
+    ForgetSnapshot,
     JoinRunner,
     LeaveRunner,
     Life,
@@ -60,9 +61,12 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SetReadonly,
     SetSize,
+    SetSnapshotReader,
     SettleBitmap,
     SettleSize,
+    SettleSplit,
     Slot,
+    SplitMember,
     Stamp,
     StartArray,
     StopArray,
@@ -70,6 +74,7 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules import snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
@@ -139,7 +144,8 @@ def apply_change(
     elif why := release_refusal(state, change) or _still_refusal(state, change):
         result = why
     else:
-        result = _HANDLERS[type(change)](state, change, context)
+        refusal = snapshots.snapshot_refusal(state, change, force)
+        result = refusal or _HANDLERS[type(change)](state, change, context)
     if isinstance(result, str):
         return Refused(result)
     if result is state:
@@ -365,6 +371,8 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     member = state.member(change.device)
     if member is None:
         return _no_such(state, change.device, "set faulty")
+    if state.is_splitting and state.is_split(change.device):  # it may lack acknowledged writes
+        return snapshots.without_snapshot(state, by_bitmap=not change.rewritten)
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # --fail keeps it out for good
         return state.with_member(replace(member, io_error=False)) if overrules else state
@@ -396,6 +404,14 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     if member.state is MemberState.IN_SYNC:
         state = recover_again(inherit(state, member))
     return without_looking(state).with_member(failed)
+
+
+def _split(state: ArrayState, change: SplitMember, context: _Context) -> ArrayState | str:
+    snapshot = snapshots.new_snapshot(state, change, context.others, context.force)
+    if isinstance(snapshot, str):
+        return snapshot
+    failed = _fail(state, FailMember(state.uuid, change.device, "split"), context)
+    return failed if isinstance(failed, str) else replace(failed, snapshot=snapshot)
 
 
 def _keep_slots(state: ArrayState) -> ArrayState:
@@ -473,7 +489,9 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
         return Reason(Code.CONFLICT, f"{refused} automatically: an administrator took it out")
     if _spares_wait(state):
         return Reason(Code.BUSY, f"{refused} now: {_BITS_FIRST}")
-    vacant = vacant_roles(state)
+    if state.snapshot is not None and state.is_split(change.device):
+        return _with_recovering(replace(state, snapshot=None), member, state.snapshot.role)
+    vacant = snapshots.free_roles(state)
     if not vacant:
         return f"{refused}: its role was taken over; --remove and --add it as a spare"
     if not state.writes_bitmap:
@@ -545,7 +563,7 @@ def _take_over(state: ArrayState) -> ArrayState:
     spares = sorted(
         (m for m in state.members if m.state is MemberState.SPARE), key=lambda m: m.number
     )
-    for role, spare in zip(vacant_roles(state), spares, strict=False):
+    for role, spare in zip(snapshots.free_roles(state), spares, strict=False):
         state = _with_recovering(state, spare, role)
     return state
 
@@ -582,6 +600,10 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] =
     AddMember: _add,
     ReAddMember: _re_add,
     ReplaceMember: _replace,
+    SplitMember: _split,
+    SettleSplit: lambda state, change, _: snapshots.settle_split(state, change),
+    SetSnapshotReader: lambda state, change, _: snapshots.set_reader(state, change),
+    ForgetSnapshot: lambda state, *_: snapshots.without_snapshot(state),
     JoinRunner: lambda state, change, _: _with_runners(state, (change.life,)),
     LeaveRunner: _leave,
     EndLife: _end_life,

@@ -1,0 +1,161 @@
+"""Splitting a raid1 member off as a snapshot: `--split` and `--rejoin`. Pure.
+
+A split is a member failure with a name. A node that drops a member completes no write until all
+nodes have dropped it, so the member holds one point in time (docs/adr/0020). It stays in the array
+as FAULTY, which keeps every other array and `--zero-superblock` away from it.
+"""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from mdcluster.core.model import (
+    NODES_MAX,
+    ArrayChange,
+    ArrayId,
+    ArrayState,
+    BitmapMode,
+    ForgetSnapshot,
+    MemberState,
+    ReAddMember,
+    ReleaseArray,
+    RemoveMember,
+    SetBitmap,
+    SetRaidDisks,
+    SetSize,
+    SetSnapshotReader,
+    SettleSplit,
+    Snapshot,
+    SplitMember,
+)
+from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.creation import taken
+from mdcluster.core.rules.geometry import needs_sync, vacant_roles
+from mdcluster.core.rules.statecheck import name_problem
+
+_GONE = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
+
+
+def new_snapshot(
+    state: ArrayState, change: SplitMember, others: Iterable[ArrayState], force: bool
+) -> Snapshot | str:
+    """The snapshot that this split makes, or why it is refused."""
+    member, context = state.member(change.device), f"cannot split {state.name}"
+    if problem := name_problem(change.name):
+        return prefixed(context, Reason(Code.INVALID, problem))
+    if problem := _array_problem(state) or taken(change.name, (state, *others)):
+        return prefixed(context, problem)
+    if member is None or member.state is not MemberState.IN_SYNC:
+        return f"{context}: {change.device} is not an active member; name one that is in sync"
+    if state.raid_disks == 2 and not force:
+        cause = f"{context}: it would have no redundancy until the rejoin is complete"
+        return Reason(Code.NEEDS_FORCE, cause, "add a third mirror with --grow, or use --force")
+    return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
+
+
+def _array_problem(state: ArrayState) -> str:
+    if state.level != 1:
+        return Reason(Code.INVALID, "only a member of a raid1 holds a complete copy")
+    if state.snapshot is not None:
+        return in_the_way(state.snapshot)
+    if kind := state.sync.kind if state.sync else needs_sync(state):
+        hint = f"run mdcadm --wait {state.name} first"
+        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", hint)
+    if state.degraded:
+        return Reason(Code.CONFLICT, "it is degraded", "--re-add or replace the missing member")
+    if state.raid_disks == 1:
+        return Reason(Code.LAST_COPY, "it has only one member", "add a mirror with --grow")
+    if not state.trusts_bitmap:
+        return Reason(Code.CONFLICT, "it has no bitmap", "add one with --grow --bitmap=internal")
+    return ""
+
+
+def in_the_way(snapshot: Snapshot) -> Reason:
+    cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
+    hint = f"run mdcadm --rejoin {snapshot.name} first, or --forget {snapshot.name}"
+    return Reason(Code.CONFLICT, cause, hint)
+
+
+def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
+    """Why this change would harm the array's snapshot or its readers, or ''."""
+    if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
+        return _end_problem(state, change.snapshot, force)
+    takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
+    reshapes = isinstance(change, ReleaseArray | SetSize | SetRaidDisks | SetBitmap)
+    if state.snapshot is not None and (takes or reshapes):
+        return prefixed(state.name, in_the_way(state.snapshot))
+    return ""
+
+
+def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
+    snapshot = state.snapshot
+    if snapshot is None or snapshot.uuid != uuid:
+        return _GONE
+    if snapshot.readers and not force:
+        hint = f"mdcadm --detail {snapshot.name} shows where; --stop it there"
+        return Reason(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
+    return ""
+
+
+def free_roles(state: ArrayState) -> tuple[int, ...]:
+    """Vacant roles, except the snapshot's: with that one filled, md would clear the bitmaps."""
+    reserved = state.snapshot.role if state.snapshot else None
+    return tuple(role for role in vacant_roles(state) if role != reserved)
+
+
+def settle_split(state: ArrayState, change: SettleSplit) -> ArrayState:
+    snapshot = state.snapshot
+    if snapshot is None or snapshot.uuid != change.snapshot or snapshot.ready:
+        return state
+    return replace(state, snapshot=replace(snapshot, ready=True, pause_ms=change.pause_ms))
+
+
+def set_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str:
+    snapshot = state.snapshot
+    if snapshot is None or snapshot.uuid != change.snapshot:
+        return _GONE if change.on else state
+    if change.on and not snapshot.ready:
+        cause = f"not every node has confirmed the split of {snapshot.name}"
+        return Reason(Code.BUSY, cause, "see mdcadm --why, and try again")
+    if change.on == (change.node in snapshot.readers):
+        return state
+    readers = tuple(sorted({*snapshot.readers} ^ {change.node}))
+    if len(readers) > NODES_MAX:
+        return Reason(Code.LIMIT, f"{snapshot.name} is already assembled on {NODES_MAX} nodes")
+    return replace(state, snapshot=replace(snapshot, readers=readers))
+
+
+def without_snapshot(state: ArrayState, *, by_bitmap: bool = False) -> ArrayState:
+    """The member is an ordinary faulty one from now on."""
+    member = state.member(state.snapshot.device) if state.snapshot else None
+    assert member is not None
+    member = replace(member, by_bitmap=by_bitmap and member.by_bitmap)
+    return replace(state, snapshot=None).with_member(member)
+
+
+def snapshot_array(state: ArrayState) -> ArrayState:
+    """The snapshot as an array of one member, for drivers and reports. Never committed."""
+    snapshot = state.snapshot
+    member = state.member(snapshot.device) if snapshot else None
+    assert snapshot is not None and member is not None
+    return ArrayState(
+        uuid=snapshot.uuid,
+        name=snapshot.name,
+        level=1,
+        layout=0,
+        chunk_sectors=0,
+        raid_disks=1,
+        size_sectors=state.size_sectors,
+        bitmap_chunk_sectors=state.bitmap_chunk_sectors,
+        members=(replace(member, role=0, state=MemberState.IN_SYNC, by_bitmap=False),),
+        resync_sectors=None,
+        sync=None,
+        last_serial=0,
+        slots=(),
+        running=(),
+        active=True,
+        created_s=snapshot.created_s,
+        updated_s=snapshot.created_s,
+        next_number=state.next_number,
+        slot_pages=state.slot_pages,
+        bitmap=BitmapMode.NONE,
+    )
