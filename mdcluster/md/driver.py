@@ -219,6 +219,9 @@ class MdDriver(Protocol):
         A sync that runs is interrupted, as by `add` (drivers/md/raid1.c, raid1_error).
         """
 
+    async def split(self, array: ArrayId, device: DeviceId) -> None:
+        """`fail` a healthy member: no write that misses it completes before the next `activate`."""
+
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         """While `fail` of these members is under way: it does not wait for what they do not answer.
 

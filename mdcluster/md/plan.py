@@ -58,6 +58,7 @@ class Stop:
 class Fail:
     array: ArrayId
     device: DeviceId
+    split: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +133,10 @@ def plan(
         found = _needed_paths(state, state.writable, paths, spectator)
         slot = -1 if spectator else slot_offset_sectors
         return (Start(state, tuple(found.items()), slot, spectator),)
+    if state.snapshot is not None and me.node in state.snapshot.readers:
+        # md cannot use a device in two arrays. Other nodes keep it attached, and so claimed.
+        members = tuple(m for m in state.members if not state.is_split(m.device))
+        state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
     if not spectator and status.bitmap != state.writes_bitmap:
         # First, while no member recovers: the kernel has to be unfrozen for it.
@@ -257,7 +262,7 @@ def _leave(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
     to_be_faulty = entry is not None and _faulty(entry)
     steps: list[Step] = []
     if not local.faulty and (local.role >= 0 or to_be_faulty):
-        steps.append(Fail(state.uuid, local.device))
+        steps.append(Fail(state.uuid, local.device, state.is_split(local.device)))
     if not to_be_faulty:
         steps.append(Remove(state.uuid, local.device))
     return tuple(steps)
@@ -323,7 +328,7 @@ async def carry_out(
         elif isinstance(step, Stop):
             await driver.stop(step.array, force=True)
         elif isinstance(step, Fail):
-            await driver.fail(step.array, step.device)
+            await (driver.split if step.split else driver.fail)(step.array, step.device)
         elif isinstance(step, Remove):
             await driver.remove(step.array, step.device)
         elif isinstance(step, Add):

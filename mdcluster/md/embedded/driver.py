@@ -259,6 +259,10 @@ class EmbeddedDriver:
         if running.array.members.fail(device) and running.sync is not None:
             running.sync.interrupt()
 
+    async def split(self, array: ArrayId, device: DeviceId) -> None:
+        """`fail` already blocks every write that is in flight."""
+        await self.fail(array, device)
+
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         """Nobody waits for them here."""
 
@@ -291,6 +295,9 @@ class EmbeddedDriver:
             raise
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
+        for member in self._of(array).array.members:
+            if reshape and member.faulty and member.io.writes_in_flight:
+                return f"a write to {member.io.path} has not returned yet"
         return ""
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:

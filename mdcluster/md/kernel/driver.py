@@ -14,6 +14,7 @@ import os
 import subprocess
 import time
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -39,6 +40,7 @@ from mdcluster.md.driver import (
     SyncStep,
 )
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
+from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
 from mdcluster.md.kernel.state import DEVICES_S, kernel_version
@@ -308,6 +310,18 @@ class KernelDriver:
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
         await self._run(target, lambda: target.fail(device, DEVICES_S))
+
+    async def split(self, array: ArrayId, device: DeviceId) -> None:
+        """Drains first: md would complete a write that is still queued for the faulty member."""
+        target = self._of(array).array
+
+        def drain_and_fail() -> None:
+            with ExitStack() as suspended:
+                with suppress(PendingError):  # md is blocking writes already
+                    suspended.enter_context(target.whole_held())
+                target.fail(device, DEVICES_S)
+
+        await self._run(target, drain_and_fail)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         target, failed = self._of(array).array, frozenset(failed)
