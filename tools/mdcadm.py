@@ -21,8 +21,13 @@ from mdcluster.tools.output import Output, nobody_reads, ready_streams
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
-_STREAMS = {"events": "events", "monitor": "monitor", "watch": "watch"}
-"""Actions that go on until they are ended, and their modules."""
+_STREAMS = {
+    "events": "live.events",
+    "monitor": "live.monitor",
+    "watch": "live.watch",
+    "wait-ready": "readiness",
+}
+"""Actions that outlast a connection to the daemon, and their modules."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -102,9 +107,7 @@ def _one(command: Command, output: Output) -> int:
 
     path = socket_path(command.given.get("socket"))
     if action in _STREAMS:
-        code: int = import_module(f".live.{_STREAMS[action]}", __package__).run(
-            command, path, output
-        )
+        code: int = import_module(f".{_STREAMS[action]}", __package__).run(command, path, output)
         return code
     with Client(path) as client:
         if action == "test-fencing":

@@ -202,6 +202,9 @@ class Nature:
         """The shipped timings instead of the short ones; before all other commands."""
         self.world.timing = Timing()
 
+    def do_degraded_wait(self, name: str, wait_ms: str) -> None:
+        self._live(name).core.keeper.degraded_wait_ms = int(wait_ms)
+
     def do_timings(self, factor: str, *names: str) -> None:
         """timings 4 a b: their files now have all timings four times as long, and are reloaded."""
         values = {k: v * int(factor) for k, v in values_of(self.world.timing) if k.endswith("_ms")}

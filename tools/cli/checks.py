@@ -28,10 +28,12 @@ _ON_DEVICES: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-su
 """Actions of misc mode on members."""
 _REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
+    "wait-ready",
 }
 ON_ARRAYS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
+    "wait-ready",
     *SCOPED_ACTIONS,
 }
 """Those on arrays; the others are on either, or on something else."""
@@ -131,6 +133,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("metadata", _ON_DEVICES),
         ("name", ("adopt", "update-subarray")),
         ("sparc2.2", ("examine",)),
+        ("timeout", ("wait-ready",)),
         ("kinds", ("events",)),
         ("scan", _SCANNING),
     ):

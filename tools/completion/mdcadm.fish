@@ -19,6 +19,8 @@ complete -c mdcadm -l events -d 'stream events, one JSON object per line'
 complete -c mdcadm -l watch -d 'show a live view of the cluster; q quits'
 complete -c mdcadm -l history -d 'print past events, oldest first'
 complete -c mdcadm -l kinds -d 'only these kinds of events' -r
+complete -c mdcadm -l wait-ready -d 'wait until arrays are usable on this node'
+complete -c mdcadm -l timeout -d 'limit for --wait-ready (default 90), or infinity' -r
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
 complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
 complete -c mdcadm -l stop -d 'stop an array; see --local'

@@ -1,0 +1,113 @@
+"""``mdcadm --wait-ready``: wait until arrays can be used on this node. It changes nothing."""
+
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.control.arrays import ArrayDetail, Waiting
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError
+from mdcluster.control.status import ClusterStatus, WhyData
+from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.core.reasons import Code
+from mdcluster.core.waits import Cause
+from mdcluster.daemon.sdnotify import SystemdNotifier
+from mdcluster.devnames import kernel_names
+from mdcluster.tools.cli import values
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.output import Output, link_of, one_line
+
+DEFAULT_TIMEOUT = "90"
+POLL_S = 0.5
+EXPLAIN_S = 2.0
+"""Asking why involves every node, so it is done less often."""
+REPLY_S = 5.0
+SYS_BLOCK = Path("/sys/block")
+_BLOCKING = (Cause.CATCHING_UP, Cause.LEAVING, Cause.LEFT, Cause.HUNG)
+_CLUSTER_WIDE = (Cause.WRITER, Cause.LEASE, Cause.REFUSED, Cause.VOTE, Cause.STATE_DIRECTORY)
+
+
+def run(command: Command, path: str, output: Output) -> int:
+    """Exit code 0 once all arrays are ready, 1 at the timeout."""
+    timeout = command.given.get("timeout", DEFAULT_TIMEOUT)
+    timeout_s = _seconds(timeout)
+    notifier = SystemdNotifier()
+    began_s = explain_s = time.monotonic()
+    shown: set[object] = set()
+    with Client(path, silence_s=REPLY_S, patience_s=0) as client:
+        while True:
+            expired = time.monotonic() - began_s >= timeout_s
+            explain = expired or time.monotonic() >= explain_s
+            waiting = _waiting(command.names, client, explain=explain)
+            if expired or not waiting:
+                break
+            if explain:
+                for wait in waiting:
+                    if wait.key not in shown:
+                        output.say(f"waiting: {_describe(wait)}")
+                notifier.tell(f"STATUS={one_line('; '.join(map(_describe, waiting)))}")
+                shown, explain_s = {wait.key for wait in waiting}, time.monotonic() + EXPLAIN_S
+            time.sleep(POLL_S)
+    for wait in waiting:
+        output.error(f"not ready after {timeout_s:g} s: {_describe(wait)}")
+    if not waiting:
+        notifier.tell("STATUS=ready")
+    if command.has("json"):
+        waited_ms = int((time.monotonic() - began_s) * 1000)
+        output.print_json({"ready": not waiting, "waited_ms": waited_ms, "waiting": waiting})
+    return int(bool(waiting))
+
+
+def local_device(array: ArrayDetail) -> str:
+    """The array's NBD URI or block device on this host; '' if it does not run here.
+
+    `array.running` cannot tell: a node stays listed until the cluster notices its reboot.
+    """
+    if array.nbd_uri:
+        return array.nbd_uri
+    for name in kernel_names(array.name):
+        md = SYS_BLOCK / name / "md"
+        with suppress(OSError):
+            ours = (md / "metadata_version").read_text() == "external:mdcluster\n"
+            active = (md / "array_state").read_text() not in ("clear\n", "inactive\n")
+            if ours and active and os.path.exists(link_of(array.name)):
+                return f"/dev/{name}"
+    return ""
+
+
+def _seconds(text: str) -> float:
+    if text == "infinity":
+        return float(text)
+    return values.count(text.removesuffix("s"), "seconds for --timeout", 0, digits_max=6)
+
+
+def _describe(wait: Waiting) -> str:
+    return f"{wait.subject}: {wait.reason}" + (f"; this ends when {wait.ends}" if wait.ends else "")
+
+
+def _waiting(names: tuple[str, ...], client: Client, *, explain: bool) -> list[Waiting]:
+    try:
+        status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        found = [wait for name in names if (wait := _obstacle(name, status, client))]
+        if found and explain:
+            subjects = {wait.subject for wait in found}
+            causes = client.ask(Verb.WHY, NoArgs(), WhyData).waiting
+            found += [w for w in causes if w.subject in subjects or w.cause in _CLUSTER_WIDE]
+    except ControlError as error:
+        return [Waiting("mdclusterd", str(error), cause="daemon")]
+    return list({wait.key: wait for wait in found}.values())
+
+
+def _obstacle(name: str, status: ClusterStatus, client: Client) -> Waiting | None:
+    try:
+        array = client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
+    except RefusedError as error:
+        if error.code != Code.NOT_FOUND:
+            raise
+        return Waiting(name, str(error), cause=Cause.UNKNOWN)
+    if not status.writer or status.io_lease_ms_left == 0:
+        return Waiting(array.name, "this node has no I/O lease", cause=Cause.LEASE)
+    if array.stopped_here or not local_device(array):
+        return Waiting(array.name, "is not running on this node", cause=Cause.RUNNER)
+    return next((wait for wait in array.waiting if wait.cause in _BLOCKING), None)
