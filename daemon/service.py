@@ -228,6 +228,8 @@ class Service:
         inherited = await driver.inherit(known)
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
+        if self._settings.policy.auto_re_add:
+            node.keeper.re_adder.delay_ms = self._settings.policy.re_add_delay_ms
         settings = with_live_timing(settings, node)
         members = Members(
             me.node,

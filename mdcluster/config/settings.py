@@ -63,6 +63,8 @@ class Policy:
     local_fault: str = "fail"
     stop: str = "cluster"  # or "node": where plain --stop and --assemble act
     degraded_wait_ms: int = 3000
+    auto_re_add: bool = False
+    re_add_delay_ms: int = 5000
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,6 +279,8 @@ _SECTIONS: dict[str, _Checks] = {
     "policy": {
         "local_fault": _choice("fail", "leave"),
         "stop": _choice("cluster", "node"),
+        "auto_re_add": _boolean,
+        "re_add_delay_ms": _integer(100, 3_600_000),
         "degraded_wait_ms": _integer(1000, 86_400_000),
     },
     "resync": {

@@ -245,7 +245,7 @@ def render(settings: Settings) -> str:
             if isinstance(value, tuple):
                 shown = f"[{', '.join(map(repr, value))}]"
             else:
-                shown = str(value) if isinstance(value, int) else f'"{value}"'
+                shown = str(value).lower() if isinstance(value, int) else f'"{value}"'
             lines.append(f"{key} = {shown}")
     return "\n".join(lines)
 
