@@ -40,6 +40,7 @@ from mdcluster.md.driver import (
     SyncStep,
 )
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
+from mdcluster.md.kernel.flushes import FlushMonitor
 from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
@@ -97,6 +98,11 @@ class KernelDriver:
         self._listeners: list[DriverEvents] = []
         self._unwatched: list[Watch] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        self._flushes = FlushMonitor(
+            lambda: (running.array for running in self._arrays.values()),
+            lambda array, device, why: self._reporter(array)(device, why, Doubt.NONE),
+            write_deadline_ms,
+        )
 
     @property
     def serial_holds(self) -> bool:
@@ -164,6 +170,7 @@ class KernelDriver:
             running = _Running(array, Watch(array, self._reporter(state.uuid)))
             self._arrays[state.uuid] = running
             self._unwatched.append(running.watch)
+            self._flushes.start()
         await asyncio.gather(*(self._settle(running.array) for running in self._arrays.values()))
         return tuple(self._arrays)
 
@@ -229,6 +236,7 @@ class KernelDriver:
     async def run(self, array: ArrayId) -> None:
         running = self._of(array)
         await self._run(running.array, running.array.run)
+        self._flushes.start()
         running.watch.start()
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
@@ -304,6 +312,7 @@ class KernelDriver:
             running.watch.stop()
             running.array.let_go()
         self._arrays.clear()
+        self._flushes.stop()
 
     # --- members -------------------------------------------------------------------------------
 

@@ -181,6 +181,12 @@ class MemberDir:
         counted = self._counted("stat")
         return counted[2] + counted[6] if len(counted) > 6 else 0
 
+    @property
+    def sectors_written(self) -> int:
+        """Since boot, by any program on this host."""
+        counted = self._counted("stat")
+        return counted[6] if len(counted) > 6 else 0
+
     def _counted(self, attribute: str) -> list[int]:
         return _numbers(self.block / attribute)
 

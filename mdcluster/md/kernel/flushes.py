@@ -1,0 +1,94 @@
+"""Detects members whose cache flushes fail.
+
+md discards the result of a flush (md_end_flush in drivers/md/md.c), so the daemon sends its own
+to every member that was written since the last one.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model import ARRAYS_MAX, ArrayId, DeviceId
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.state import Attached, KernelState
+from mdcluster.workers import AccessLateError, Workers
+
+INTERVAL_S: Final = 2.0
+"""Shorter than the time for which md keeps the bitmap bit of a completed write."""
+
+
+class FlushMonitor:
+    """One task for all arrays. A member that hangs delays no other."""
+
+    def __init__(
+        self,
+        arrays: Callable[[], Iterable[KernelState]],
+        report: Callable[[ArrayId, DeviceId, str], None],
+        deadline_ms: int,
+    ) -> None:
+        self._arrays = arrays
+        self._report = report
+        self._deadline_ms = deadline_ms
+        self._workers = Workers(2 * ARRAYS_MAX)
+        self._flushed_sectors: dict[Attached, int] = {}
+        self._flushing: dict[Attached, asyncio.Task[None]] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = self._task or asyncio.create_task(self._run())
+
+    def stop(self) -> None:
+        for task in filter(None, (self._task, *self._flushing.values())):
+            task.cancel()
+        self._task = None
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            arrays = (array for array in self._arrays() if not array.read_only)
+            members = {m: array for array in arrays for m in array.members.values() if _in_use(m)}
+            written = await asyncio.to_thread(_sectors_written, members)
+            self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
+            for member, sectors in written.items():
+                if sectors != self._flushed_sectors[member] and member not in self._flushing:
+                    check = self._check(members[member], member, sectors)
+                    self._flushing[member] = asyncio.create_task(check)
+
+    async def _check(self, array: KernelState, member: Attached, sectors: int) -> None:
+        try:
+            why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
+        except (AccessLateError, OSError):
+            return  # no verdict: a device that hangs or vanishes is handled elsewhere
+        finally:
+            del self._flushing[member]
+        self._flushed_sectors[member] = sectors
+        if why and _in_use(member) and member in array.members.values() and array in self._arrays():
+            self._report(array.state.uuid, member.device, why)
+
+
+def _in_use(member: Attached) -> bool:
+    return member.entry.role >= 0 and not member.failed
+
+
+def _sectors_written(members: Iterable[Attached]) -> dict[Attached, int]:
+    written = {}
+    for member in members:
+        with suppress(DriverError):  # it is being removed
+            written[member] = member.dir.sectors_written
+    return written
+
+
+def _flush(member: Attached) -> str:
+    """Why the flush failed, or ''. The kernel sends none to a write-through device."""
+    fd = os.open(member.path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if os.fstat(fd).st_rdev == os.makedev(*member.number):  # or the name was reassigned
+            os.fsync(fd)
+    except OSError as error:
+        return f"flush: {error.strerror}"
+    finally:
+        os.close(fd)
+    return ""
