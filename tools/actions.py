@@ -20,6 +20,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import (
     ActionArgs,
     ActionWord,
+    ActivateArgs,
     AdoptArgs,
     Args,
     ArrayArgs,
@@ -27,6 +28,7 @@ from mdcluster.control.verbs import (
     ContinueArgs,
     CreateArgs,
     EraseArgs,
+    ExclusiveArgs,
     GrowArgs,
     ManageArgs,
     Managed,
@@ -67,6 +69,12 @@ _STILL: Final = {
     "readwrite": "{array} is writable.",
     "pause": "{array} is paused: no resync, recovery or spare activation.",
     "resume": "{array} is resumed.",
+}
+_EXCLUSIVE: Final = {
+    "exclusive": "{array} is exclusive.",
+    "shared": "{array} is shared; --assemble starts it on the other nodes.",
+    "activate": "activated {array} on this node",
+    "deactivate": "deactivated {array} on this node",
 }
 _NODE_VERBS: Final = {
     "transfer": (Verb.TRANSFER, "{node} is the writer now."),
@@ -208,6 +216,8 @@ class Changer:
             self._stop(step.device)
         elif step.action == "forget":
             self._forget(step.device)
+        elif step.action in _EXCLUSIVE:
+            self._exclusive(Verb(step.action), step.device)
         elif step.action in _STILL:
             self._still(step.action, step.device)
         elif step.action == "zero-superblock":
@@ -359,6 +369,12 @@ class Changer:
         where = " on this node" * self._command.has("local")
         self._change(Verb.STOP, args, f"stopped {device_of(array)}{where}", array=array)
 
+    def _exclusive(self, verb: Verb, array: str) -> None:
+        args: Args = ExclusiveArgs(proposal(), array)
+        if verb is Verb.ACTIVATE:
+            args = ActivateArgs(proposal(), array, self._command.has("migrate"))
+        self._change(verb, args, _EXCLUSIVE[verb].format(array=device_of(array)), array=array)
+
     def _still(self, word: str, array: str) -> None:
         """mdadm says nothing where it is done (Manage_ro)."""
         args = StillArgs(proposal(), array)
@@ -490,6 +506,7 @@ def create_args(command: Command) -> CreateArgs:
         bitmap_chunk_sectors=values.bitmap_chunk_sectors(bitmap_chunk) if bitmap_chunk else None,
         uuid=values.uuid(given["uuid"]) if "uuid" in given else None,
         assume_clean=command.has("assume-clean"),
+        exclusive=command.has("exclusive"),
         force=command.has("force"),
         run=command.has("run"),
         data_offset_sectors=(

@@ -59,6 +59,7 @@ class Assembly:
             none = f"No arrays of the cluster found in config file {self._config}"
         if not found:
             raise values.UsageError(none, 1)
+        found = [array for array in found if not array.exclusive]
         local = (scope_of(command) or self._listing.default_scope) == Scope.NODE
         return [a.name for a in found if not a.active or (local and a.stopped_here)]
 

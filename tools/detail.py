@@ -181,6 +181,9 @@ def _names(array: ArrayDetail) -> Iterator[str]:
         yield _row("Cluster Name", printable(array.cluster))
     yield _row("UUID", md_uuid(array.uuid))
     yield _row("Events", array.events)
+    if array.exclusive:
+        use = ("not activated", "activated", "migrating")[min(len(array.running), 2)]
+        yield _row("Exclusive", f"yes, {use}")
     if array.running:
         yield _row("Running On", printable(", ".join(array.running)))
     if array.stopped_here:

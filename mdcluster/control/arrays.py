@@ -42,6 +42,7 @@ class ArrayBrief(NamedTuple):
     degraded: int = 0
     set_name: str = ""
     stopped_here: bool = False  # as in ArrayDetail
+    exclusive: bool = False
 
 
 class ArrayList(NamedTuple):
@@ -166,6 +167,7 @@ class ArrayDetail(NamedTuple):
     nbd_uri: str = ""  # of an embedded array that runs on this node
     stopped_here: bool = False  # by a stop or start on single nodes
     last_check: CheckInfo | None = None
+    exclusive: bool = False  # runs only where it was activated: see `running`
 
 
 class MdstatArray(NamedTuple):

@@ -37,6 +37,10 @@ class Verb(StrEnum):
     RELEASE = "release"
     ASSEMBLE = "assemble"
     STOP = "stop"
+    ACTIVATE = "activate"
+    DEACTIVATE = "deactivate"
+    EXCLUSIVE = "exclusive"
+    SHARED = "shared"
     FORGET = "forget"
     READONLY = "readonly"
     READWRITE = "readwrite"
@@ -111,6 +115,7 @@ class CreateArgs(NamedTuple):
     run: bool = False
     data_offset_sectors: int | None = None
     set_name: str = ""
+    exclusive: bool = False  # and active on the node that is asked
 
 
 class AdoptArgs(NamedTuple):
@@ -163,6 +168,22 @@ class StopArgs(NamedTuple):
     proposal: str
     array: str
     scope: Scope | None = None
+
+
+class ActivateArgs(NamedTuple):
+    """Start an exclusive array on this node. migrate: beside its owner. run: even if degraded."""
+
+    proposal: str
+    array: str
+    migrate: bool = False
+    run: bool = False
+
+
+class ExclusiveArgs(NamedTuple):
+    """For deactivate, exclusive and shared."""
+
+    proposal: str
+    array: str
 
 
 class StillArgs(NamedTuple):
@@ -285,6 +306,8 @@ ChangeArgs = (
     | ReleaseArgs
     | AssembleArgs
     | StopArgs
+    | ActivateArgs
+    | ExclusiveArgs
     | StillArgs
     | ActionArgs
     | GrowArgs
@@ -313,6 +336,10 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.RELEASE: ReleaseArgs,
     Verb.ASSEMBLE: AssembleArgs,
     Verb.STOP: StopArgs,
+    Verb.ACTIVATE: ActivateArgs,
+    Verb.DEACTIVATE: ExclusiveArgs,
+    Verb.EXCLUSIVE: ExclusiveArgs,
+    Verb.SHARED: ExclusiveArgs,
     Verb.FORGET: StopArgs,
     Verb.READONLY: StillArgs,
     Verb.READWRITE: StillArgs,

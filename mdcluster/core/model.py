@@ -218,6 +218,7 @@ class ArrayState:
     bitmap: BitmapMode = added(BitmapMode.INTERNAL)
     last_check: CheckResult | None = added(None)
     snapshot: Snapshot | None = added(None, since=4)
+    exclusive: bool = added(False, since=4)  # runs only where it was activated
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -392,6 +393,7 @@ class CreateArray:
     now_s: int
     set_name: str = ""
     bitmap: bool = added(True)
+    owner: NodeId | None = added(None, since=4)  # exclusive, and active on this node
 
 
 @dataclass(frozen=True, slots=True)
@@ -434,12 +436,24 @@ class StartArray:
     readonly: bool = False
     omit: tuple[DeviceId, ...] = added(())  # not listed by the user: treated as missing
     node: NodeId | None = added(None)  # on this node only
+    exclusive: bool = added(False, since=4)  # refused unless the array is exclusive
+    migrate: bool = added(False, since=4)  # an exclusive array may be active on one other node
 
 
 @dataclass(frozen=True, slots=True)
 class StopArray:
     array: ArrayId
     node: NodeId | None = added(None)  # on this node only
+
+
+@dataclass(frozen=True, slots=True)
+class SetExclusive:
+    """--exclusive, which stops a shared array on all nodes but `node`, and --shared."""
+
+    SINCE: ClassVar[int] = 4
+    array: ArrayId
+    on: bool
+    node: NodeId
 
 
 class Doubt(StrEnum):
@@ -745,6 +759,7 @@ ArrayChange = (
     | ReleaseArray
     | StartArray
     | StopArray
+    | SetExclusive
     | SetReadonly
     | SetPaused
     | FailMember

@@ -111,6 +111,7 @@ from mdcluster.core.model import (
     Promise,
     Stamp,
     StartArray,
+    StopArray,
     SyncLimits,
 )
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -556,6 +557,8 @@ class Node:
             return
         if isinstance(ev.change, StartArray):
             self.departures.assemble_asked(ev.change.array)
+        elif isinstance(ev.change, StopArray) and ev.change.node in (None, self.me.node):
+            self.asks.cancel_activations(ev.change)
         self.asks.ask(ev.proposal, (ev.change,), ev.force)
 
     def on_fence_acked(self, ev: FenceAcked) -> None:

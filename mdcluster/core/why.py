@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.leader.evaluation import state_of
 from mdcluster.core.leader.preparing import Missing
+from mdcluster.core.leader.sync_order import due_sync
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life
 from mdcluster.core.quorum.explain import shortfall
@@ -204,11 +205,25 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
             yield Wait(
                 state.uuid, Cause.RUNNER, f"{name} cannot run the array: {why}", (name,), PUT_RIGHT
             )
+    yield from _sync_elsewhere(node, state)
     if state.running and not free_slots(state):
         yield from _slotless(node, state)
     if state.active and not state.running:
         ends = "a node can access enough members to start it"
         yield Wait(state.uuid, Cause.RUNNER, "is not running on any node", (), ends)
+
+
+def _sync_elsewhere(node: "Node", state: ArrayState) -> Iterator[Wait]:
+    """A sync that this writer cannot do, since the array is stopped on its node."""
+    if state.is_started_on(node.me.node) or not (kind := due_sync(state)):
+        return
+    if names := tuple(sorted(node.env.name_of(life.node) for life in state.running)):
+        text = f"a sync ({kind}) is queued: the writer {node.env.name} does not run this array"
+        ends = f"the writer role has moved to {' or '.join(names)}, which is automatic"
+        yield Wait(state.uuid, Cause.PASS, text, names, ends)
+    elif state.exclusive:
+        text = f"a sync ({kind}) is due, but no node has activated this exclusive array"
+        yield Wait(state.uuid, Cause.RUNNER, text, (), f"you run mdcadm --activate {state.name}")
 
 
 def _suspended(node: "Node", writer: tuple[str, ...]) -> Iterator[Wait]:

@@ -27,6 +27,7 @@ from mdcluster.core.model import (
     StopArray,
 )
 from mdcluster.core.reservations import is_outsiders_failure
+from mdcluster.core.rules.exclusive import displaced, is_activation
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import birth
 
@@ -163,12 +164,28 @@ class Writer:
         of the commits; False if it needs none."""
         if isinstance(ask.change, HandOver):
             return self._begin_hand_over(ask.change)
+        state = track.committed.state if track.committed else None
         stops_here = isinstance(ask.change, StopArray) and ask.change.node == self._node.me.node
+        stops_here |= self._node.me in displaced(state, ask.change)
+        if is_activation(ask.change, state):
+            return self._begin_activation(track, ask)
         if stops_here or Policy.STOPS_SYNC in policy_of(ask.change):
             array = ArrayId(track.key)
             if self._node.keeper.rest(array, lambda: self._rested(track, ask)):
                 return True
         return self._node.preparing.start(track, ask)
+
+    def _begin_activation(self, track: Track, ask: Ask) -> bool:
+        """A second owner writes as soon as it is committed, so a sync has to be idle by then."""
+        keeper, array = self._node.keeper, ArrayId(track.key)
+
+        def rested() -> None:
+            if keeper.is_idle(array):
+                self._rested(track, ask)
+            elif track.ask is ask:
+                self._node.commits.round_failed(track, "waiting", "a sync is being paused")
+
+        return keeper.rest(array, rested, idle=True) or self._node.preparing.start(track, ask)
 
     def _rested(self, track: Track, ask: Ask) -> None:
         """The pass that a change ends copies nothing any more."""

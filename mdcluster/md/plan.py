@@ -126,7 +126,7 @@ def plan(
     ran on without it would acknowledge writes that others then read without. UnseenFailureError
     until the failure of a member is committed, too.
     """
-    wanted = bool(state.running) if spectator else me in state.running
+    wanted = bool(state.running) and not state.exclusive if spectator else me in state.running
     if not wanted:
         return () if status is None else (Stop(state.uuid),)
     if status is None:

@@ -115,6 +115,8 @@ def _array_differences(before: ArrayState | None, after: ArrayState, names: Name
     }
     for what, figure in figures.items():
         yield from _figure(what, figure, before, after)
+    if before is not None or after.exclusive:
+        yield from _figure("exclusive", lambda s: "yes" if s.exclusive else "no", before, after)
     if before is not None or not after.writes_bitmap:
         yield from _figure("bitmap", lambda s: s.bitmap.value, before, after)
     if before is not None:

@@ -227,6 +227,8 @@ def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]
     kind = after.sync.kind if after.sync else needs_sync(after)
     if kind is not None and after.running and after.still:
         yield f"{kind.value} waits until the array is neither paused nor read-only"
+    elif kind is not None and after.running and after.exclusive:
+        yield f"{kind.value} by {' or '.join(map(names.node, after.running))}, as the writer"
     elif kind is not None and after.running:
         yield f"{kind.value} by {names.writer}; other nodes suspend writes to one window at a time"
 

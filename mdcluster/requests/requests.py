@@ -7,11 +7,13 @@ from typing import Protocol
 
 from mdcluster.control.verbs import (
     ActionArgs,
+    ActivateArgs,
     AdoptArgs,
     Args,
     AssembleArgs,
     CreateArgs,
     EraseArgs,
+    ExclusiveArgs,
     GrowArgs,
     ManageArgs,
     MemberArgs,
@@ -40,6 +42,7 @@ from mdcluster.requests import build
 from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
+from mdcluster.requests.exclusive import exclusive_change, owned_here
 from mdcluster.requests.names import find_array, shown, with_paths
 from mdcluster.requests.scope import scoped
 from mdcluster.requests.views import alive, names_of, states_of
@@ -81,14 +84,17 @@ class Requests:
         self._view = view
         self._now_s = now_s
 
-    async def wishes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:
+    async def wishes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:  # noqa: PLR0912
         """The changes to propose, in order; none if there is nothing to do.
 
         RequestError if the verb cannot be meant so; also for verbs that propose nothing.
         """
         if isinstance(args, CreateArgs):
             looks = await self._devices.look(build.devices_named(args))
-            return create_over(args, looks, states_of(self._view()), self._now_s())
+            made = create_over(args, looks, states_of(self._view()), self._now_s())
+            return owned_here(made, self._view()) if args.exclusive else made
+        if isinstance(args, ActivateArgs | ExclusiveArgs):
+            return (exclusive_change(verb, args, self._view()),)
         if isinstance(args, AdoptArgs):
             return (await self._adopt(args),)
         if isinstance(args, ReleaseArgs):

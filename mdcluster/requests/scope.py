@@ -18,12 +18,16 @@ def scoped(wish: Wish, scope: Scope, view: NodeView) -> Wish:
             f"cannot start or stop an array on {view.name} alone: it is not a voter that runs "
             "arrays; run the command on such a node, or give --all-nodes"
         )
-    return replace(wish, change=replace(wish.change, node=view.me.node))
+    change = replace(wish.change, node=view.me.node)
+    exclusive = any(state.uuid == change.array and state.exclusive for state in view.states)
+    if exclusive and isinstance(change, StartArray):
+        change = replace(change, exclusive=True)
+    return replace(wish, change=change)
 
 
 def is_stopped_here(view: NodeView, state: ArrayState, default: Scope) -> bool:
     """Whether the array counts as absent from this host, as after mdadm's --stop."""
-    per_node = state.active or default is Scope.NODE
+    per_node = state.active or state.exclusive or default is Scope.NODE
     return per_node and _is_data_node(view) and not state.is_started_on(view.me.node)
 
 

@@ -302,6 +302,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 degraded=state.degraded,
                 set_name=state.set_name,
                 stopped_here=is_stopped_here(view, state, scope),
+                exclusive=state.exclusive,
             )
             for state in states_of(view)
         ),
@@ -336,6 +337,7 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         readonly=state.readonly,
         paused_s=state.paused_s,
         last_check=_last_check(state),
+        exclusive=state.exclusive,
         nbd_uri=_nbd_uri(state, here.statuses.get(state.uuid)),
     )
 

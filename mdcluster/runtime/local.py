@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from mdcluster.core.model import ArrayId, ArrayState, Life
 from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md.kernel.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRun, carry_out, plan
 from mdcluster.members import Members
 from mdcluster.members.slots import slot_offset_sectors
@@ -33,11 +34,14 @@ class LocalArrays:
         self._driver = driver
         self._members = members
         self._spectator = spectator
+        self._page_caches = PageCaches()
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
 
     def wants(self, state: ArrayState) -> bool:
-        return bool(state.running) if self._spectator else self._me in state.running
+        if self._spectator:
+            return bool(state.running) and not state.exclusive
+        return self._me in state.running
 
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         """Once more, if need be: a plan carried out half goes on where it stopped."""
@@ -58,6 +62,8 @@ class LocalArrays:
             spectator=self._spectator,
         )
         await carry_out(self._driver, steps, before_run)
+        device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
+        await self._page_caches.applied(state, device)
 
     async def _own_slot(self, state: ArrayState, *, stale: bool) -> int:
         """Where our bitmap slot lies; emptied before this life uses it for the first time."""

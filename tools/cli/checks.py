@@ -34,6 +34,7 @@ ON_ARRAYS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     "wait-ready",
+    *("exclusive", "shared", "activate", "deactivate"),
     *SCOPED_ACTIONS,
 }
 """Those on arrays; the others are on either, or on something else."""
@@ -134,6 +135,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("name", ("adopt", "update-subarray")),
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready",)),
+        ("migrate", ("activate",)),
         ("kinds", ("events",)),
         ("scan", _SCANNING),
     ):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
 from mdcluster.core.env import Env
+from mdcluster.core.leader.activation import activation_wait
 from mdcluster.core.leader.tracks import Ask, Commit, Stage, Track
 from mdcluster.core.ledger import Ledger, gone_at, is_quorum, last_serial
 from mdcluster.core.membership import Membership
@@ -41,6 +42,7 @@ from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.exclusive import start_refusal
 from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.voters import change_voters, forget_array
@@ -71,7 +73,7 @@ class Evaluation:
         self._missing = missing
         self._progress = progress
 
-    def evaluate(
+    def evaluate(  # noqa: PLR0912
         self, track: Track, ask: Ask, runners: tuple[Life, ...], first: Iterable[Change] = ()
     ) -> ArrayState | ClusterState | Refused:
         """The state this proposal would lead to now. first: changes that go before it."""
@@ -117,6 +119,8 @@ class Evaluation:
             if isinstance(result, Refused):
                 return result
             state = result
+        if state is not None and (why := start_refusal(state, change, self._env.name_of)):
+            return Refused(why)
         return apply_change(
             state,
             _widened(change, state, cluster),
@@ -144,6 +148,8 @@ class Evaluation:
 
         And a device is erased when no node can still use it as the member that it was.
         """
+        if why := activation_wait(self._env, self._membership, state_of(track), change):
+            return why  # for dry runs; a proposal has waited in `unsettled`
         about: Track | None = track
         if isinstance(change, EraseDevice):
             about = self._tracks().get(change.array)
@@ -159,9 +165,13 @@ class Evaluation:
         return f"{name}: waiting for every node to apply the previous change"
 
     def _is_stopping(self, track: Track) -> bool:
-        """Whether a live node has yet to apply its stop: skipping it would keep its old slot."""
+        """Whether a live node has yet to apply its stop: skipping it would keep its old slot.
+
+        The former owner of an exclusive array is waited for even if it is silent.
+        """
         return any(
-            life not in commit.entry.state.running and self._membership.alive(life.node)
+            life not in commit.entry.state.running
+            and (commit.entry.state.exclusive or self._membership.alive(life.node))
             for commit in track.open
             if isinstance(commit.entry.state, ArrayState)
             for life in self._missing(track, commit)
@@ -180,7 +190,8 @@ class Evaluation:
         if isinstance(state, ClusterState):
             return self._not_held(state, change)
         return (
-            self._unheard(state, change)
+            activation_wait(self._env, self._membership, state, change)
+            or self._unheard(state, change)
             or _between_sizes(state, change)
             or _bitmap_pending(state, change)
             or _among_bits(state, change)

@@ -76,7 +76,11 @@ class Foresight:
     def _start(self, track: Track | None, asks: list[Ask], change: StartArray, to: Advise) -> None:
         state = track.committed.state if track and track.committed else None
         refusal = self._plan(track, asks)
-        if isinstance(refusal, str) or not isinstance(state, ArrayState) or state.running:
+        if (
+            isinstance(refusal, str)
+            or not isinstance(state, ArrayState)
+            or (state.running and (not state.exclusive or change.node in state.started_on))
+        ):
             to(refusal)
             return
 
@@ -91,7 +95,7 @@ class Foresight:
             else:
                 to(self._plan(track, asks, found))
 
-        self._preparing.try_open(change, state, asks[0].force, opened)
+        self._preparing.try_open(change, state, asks[0].force and not state.running, opened)
 
     def _plan(
         self, track: Track | None, asks: list[Ask], opened: Opened | None = None

@@ -25,6 +25,7 @@ from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.preparing import Missing
 from mdcluster.core.leader.readding import ReAdder
 from mdcluster.core.leader.resync import Pass
+from mdcluster.core.leader.sync_order import TURN_MS, better_writers
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.leader.windows import resume_point
 from mdcluster.core.ledger import Ledger, is_quorum
@@ -117,6 +118,7 @@ class Keeper:
         self._hand_over_ms = 0  # not before, to a node that runs what this one does not
         self.degraded_wait_ms = DEGRADED_WAIT_MS
         self._waited: set[ArrayId] = set()  # a second missing member does not double the wait
+        self._compare_ms = 0
         self.stopping = False  # no new passes: the role is being handed over
 
     # --- a term begins and ends -----------------------------------------------------------
@@ -162,6 +164,8 @@ class Keeper:
         self._tend_voters(lines, file_digest)
 
     def _tend_array(self, track: Track, state: ArrayState, able: set[Life]) -> None:
+        if state.exclusive:
+            self.tend_rest(state.uuid)  # an activation must not wait for a pass that is ending
         if state.released and track.committed is not None:
             forget = ForgetArray(state.uuid, track.committed.stamp, state.last_serial)
             if self._commits.evaluation.may_forget(forget):
@@ -205,9 +209,17 @@ class Keeper:
 
     def _hand_over_to_a_runner(self, state: ArrayState) -> None:
         """Only a node that runs an array can resync it; this one had its time to join."""
-        if self._env.now_ms < self._hand_over_ms:
+        now_ms = self._env.now_ms
+        if now_ms < max(self._hand_over_ms, self._compare_ms) or not state.running:
             return
-        able = {life.node for life in state.running if self._membership.alive(life.node)}
+        self._compare_ms = now_ms + 1  # once for all arrays
+        known = (t.committed.state for t in self._commits.tracks.values() if t.committed)
+        able = better_writers(
+            (s for s in known if isinstance(s, ArrayState) and self._all_answered(s)),
+            self._env.me.node,
+            {life.node for life in self._candidates()},
+            turn_over=now_ms >= self._hand_over_ms + TURN_MS,
+        )
         target = self.successor(self._ledger.cluster, able)
         if target is not None:
             self._hand_over_ms = self._env.now_ms + HAND_OVER_WAIT_MS
@@ -263,19 +275,23 @@ class Keeper:
 
     # --- coming to rest -------------------------------------------------------------------
 
-    def rest(self, array: ArrayId, then: Callable[[], None]) -> bool:
+    def rest(self, array: ArrayId, then: Callable[[], None], *, idle: bool = False) -> bool:
         """Whether a pass has to come to rest first; then `then` is called once it has.
 
-        The window that is being copied is completed, none is begun.
+        The window that is being copied is completed, none is begun. idle: a pass that is ending
+        does not count as resting.
         """
         pass_ = self.passes.get(array)
         if pass_ is None or pass_.done:
             return False
         pass_.suspend(RESTING)
-        if pass_.still:
+        if pass_.idle if idle else pass_.still:
             return False
         self._resting[array] = then
         return True
+
+    def is_idle(self, array: ArrayId) -> bool:
+        return array not in self.passes or self.passes[array].idle
 
     def tend_rest(self, array: ArrayId, *, now: bool = False) -> None:
         """Something of the pass has ended; now: its copying may depend on what has to wait."""

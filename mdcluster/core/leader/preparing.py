@@ -49,6 +49,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rounds import Done, Kind, Reply, Round, Rounds
 from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.exclusive import displaced
 from mdcluster.core.rules.geometry import survives_without
 
 Missing = dict[DeviceId, str]
@@ -120,6 +121,8 @@ class Preparing:
             return Kind.RESHAPE, self._running(state)
         if isinstance(change, StopArray) and (lives := _on_node(self._running(state), change.node)):
             return Kind.STOP, lives
+        if lives := self._running(state).intersection(displaced(state, change)):
+            return Kind.STOP, lives
         if isinstance(change, ReleaseArray) and self._running(state):
             return Kind.STOP, self._running(state)
         if isinstance(change, SetReadonly) and change.on and self._running(state):
@@ -151,7 +154,7 @@ class Preparing:
         elif kind is Kind.RESHAPE:
             self._quiet(track, state, "reshape", self._rounds.reshape, lives)
         elif kind is Kind.STOP:
-            verb = "stop" if isinstance(change, StopArray) else "release"
+            verb = "release" if isinstance(change, ReleaseArray) else "stop"
             self._quiet(track, state, verb, self._if_unused(self._rounds.stop), lives)
         elif kind is Kind.READONLY:
             self._quiet(track, state, "make read-only", self._if_unused(self._rounds.shut), lives)
@@ -310,7 +313,7 @@ class Preparing:
         unlisted = _unlisted(change, state)
         found = {life: unlisted | lacks for life, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(life for life, missing in found.items() if not missing))
-        if able and isinstance(change, StartArray) and state.running:
+        if able and isinstance(change, StartArray) and state.running and not state.exclusive:
             return Opened((), ())  # the keeper lets it join between two windows of a sync
         if able:
             return Opened(able, self._left_out(state, round_) if force else ())
@@ -327,7 +330,7 @@ class Preparing:
             if force:
                 failures += self._left_out(state, round_, failures)
             return Opened(tuple(sorted(runners)), failures)
-        hint = "to start it without them, use --run"
+        hint = f"to start it without them, use {'--assemble --local ' * state.exclusive}--run"
         if found and not failures:
             hint = "no node can start it without them"
         return f"{state.name}: {text}; {hint}"

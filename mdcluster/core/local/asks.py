@@ -12,7 +12,7 @@ from mdcluster.core import legacy
 from mdcluster.core.effects import Answer
 from mdcluster.core.env import Env
 from mdcluster.core.messages import Advice, Consult, Propose, ProposeReply
-from mdcluster.core.model import Change, HandOver, NodeId, Plan
+from mdcluster.core.model import Change, HandOver, NodeId, Plan, StartArray, StopArray
 from mdcluster.core.reasons import Code, Reason
 
 TIMER = "ask"
@@ -77,6 +77,14 @@ class Asks:
             self._env.emit(Answer(proposal, "refused", Reason(Code.BUSY, text)))
             return
         self._add(proposal, Pending(changes, force, self._env.now_ms, None, dry_run))
+
+    def cancel_activations(self, stop: StopArray) -> None:
+        """An activation that waits for a fence must not take effect after a later deactivation."""
+        for proposal, pending in list(self.pending.items()):
+            start = pending.changes[-1]
+            if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
+                why = Reason(Code.OUTCOME_UNKNOWN, "cancelled by --deactivate or --stop")
+                self._finish(proposal, "refused", why)
 
     def _add(self, proposal: str, pending: Pending) -> None:
         self.pending[proposal] = pending

@@ -97,6 +97,7 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
         running=(),
         started_on=(),
         stopped_on=(),
+        exclusive=False,
         slots=(),
         removed=(),
         released=True,

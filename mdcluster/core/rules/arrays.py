@@ -57,6 +57,7 @@ from mdcluster.core.model import (
     RemoveMember,
     ReplaceMember,
     SetBitmap,
+    SetExclusive,
     SetPaused,
     SetRaidDisks,
     SetReadonly,
@@ -78,6 +79,7 @@ from mdcluster.core.rules import snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
+from mdcluster.core.rules.exclusive import displaced, settle_owners
 from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
 from mdcluster.core.rules.passes import (
     begin_pass,
@@ -190,6 +192,12 @@ def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState
         if change.node in (None, life.node):
             state = _without_runner(state, life)
     return without_node(state, change.node)
+
+
+def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -> ArrayState:
+    for life in displaced(state, change):
+        state = _without_runner(state, life)
+    return state if change.on == state.exclusive else replace(state, exclusive=change.on)
 
 
 # --- still ---------------------------------------------------------------------------------------
@@ -548,6 +556,7 @@ def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
 
 
 def _settle(state: ArrayState) -> ArrayState:
+    state = settle_owners(state)
     if not state.running:
         state = settle_bitmap(settle_size(state))  # nobody has another one
     return end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
@@ -592,6 +601,7 @@ def _let_slots_go(state: ArrayState) -> ArrayState:
 _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] = {
     StartArray: _start,
     StopArray: _stop,
+    SetExclusive: _set_exclusive,
     SetReadonly: _set_readonly,
     SetPaused: _set_paused,
     ReleaseArray: lambda state, _, context: release(state, context.force),

@@ -60,6 +60,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
     model.StartArray: Policy.RECORD_NOOP,
     model.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
+    model.SetExclusive: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,
     model.SetReadonly: _readonly,
     model.SetPaused: _pause,
     model.FailMember: _fail,

@@ -1,0 +1,48 @@
+"""Which node should be the writer when arrays on different nodes need a sync. Pure.
+
+Only the writer copies, and only in arrays that it runs. It gives up the role for a sync that is
+more urgent than all it would interrupt, so the role never bounces. Equally urgent syncs take turns.
+"""
+
+from collections.abc import Iterable
+
+from mdcluster.core.model import ArrayState, NodeId, SyncKind
+from mdcluster.core.rules.geometry import needs_sync
+
+TURN_MS = 600_000
+"""How long a writer keeps an equally urgent sync on another node waiting."""
+
+_URGENCY = {
+    None: 0,
+    SyncKind.CHECK: 1,
+    SyncKind.REPAIR: 1,
+    SyncKind.RESYNC: 2,
+    SyncKind.RECOVER: 3,
+    SyncKind.BITMAP: 4,  # short, and no recovery can begin before it
+}
+
+
+def due_sync(state: ArrayState) -> SyncKind | None:
+    if state.sync is not None:
+        return state.sync.kind
+    return None if state.still else needs_sync(state)
+
+
+def better_writers(
+    states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, turn_over: bool
+) -> set[NodeId]:
+    """The best of `others` to take the role now; empty if the writer should keep it."""
+    due = [
+        (_URGENCY[kind], {life.node for life in state.running})
+        for state in states
+        if (kind := due_sync(state))
+    ]
+
+    def only_on(node: NodeId, other: NodeId) -> int:
+        return max((rank for rank, on in due if node in on and other not in on), default=0)
+
+    gains = {node: gain for node in others if (gain := only_on(node, writer))}
+    if better := {node: gain for node, gain in gains.items() if gain > only_on(writer, node)}:
+        return {node for node, gain in better.items() if gain == max(better.values())}
+    equal = [node for node, gain in gains.items() if turn_over and gain == only_on(writer, node)]
+    return set(sorted(equal, key=lambda node: (node < writer, node))[:1])  # round robin

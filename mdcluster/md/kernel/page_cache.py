@@ -1,0 +1,42 @@
+"""Drops an array's page cache when this node becomes its only user.
+
+Linux drops it at the last close, but the daemon keeps the device open. Pages that were read while
+another node was writing, if only by udev, would stay.
+"""
+
+import logging
+import os
+from functools import partial
+
+from mdcluster.core.model import ARRAYS_MAX, ArrayId, ArrayState
+from mdcluster.workers import AccessLateError, Workers
+
+log = logging.getLogger(__name__)
+
+DROP_MS = 1000
+
+
+class PageCaches:
+    def __init__(self) -> None:
+        self._workers = Workers(ARRAYS_MAX)
+        self._dropped_at: dict[ArrayId, int] = {}  # `stays`, which grows whenever a node joins
+
+    async def applied(self, state: ArrayState, device: str) -> None:
+        """device: the kernel's name for an exclusive array that runs here, or ''."""
+        if not device or len(state.running) != 1:
+            self._dropped_at.pop(state.uuid, None)
+        elif self._dropped_at.get(state.uuid) != state.stays:
+            self._dropped_at[state.uuid] = state.stays
+            try:
+                # Bounded: this starts writeback, which may be waiting for this very commit.
+                await self._workers.run(device, DROP_MS, partial(_drop, f"/dev/{device}"))
+            except (AccessLateError, OSError) as error:
+                log.warning(
+                    "array %s: its page cache may be stale (%s); run blockdev --flushbufs /dev/%s",
+                    *(state.name, error, device),
+                )
+
+
+def _drop(path: str) -> None:
+    with open(path, "rb", buffering=0) as device:
+        os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

@@ -1,0 +1,42 @@
+"""The verbs of exclusive arrays, as changes. Pure."""
+
+from dataclasses import replace
+
+from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
+from mdcluster.core.model import CreateArray, NodeId, SetExclusive, StartArray, StopArray
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.exclusive import not_exclusive
+from mdcluster.core.view import NodeView
+from mdcluster.requests.build import Wish
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_array
+from mdcluster.requests.views import states_of
+
+
+def exclusive_change(verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeView) -> Wish:
+    state = find_array(states_of(view), args.array)
+    if isinstance(args, ActivateArgs):
+        node = _data_node(view, f"activate {state.name}")
+        return Wish(
+            StartArray(state.uuid, run=args.run, node=node, exclusive=True, migrate=args.migrate)
+        )
+    if verb is not Verb.DEACTIVATE:
+        return Wish(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
+    if not state.exclusive:
+        raise RequestError(not_exclusive(state.name))
+    return Wish(StopArray(state.uuid, _data_node(view, f"deactivate {state.name}")))
+
+
+def owned_here(wishes: tuple[Wish, ...], view: NodeView) -> tuple[Wish, ...]:
+    """The changes of a --create, with the new array exclusive and active on this node."""
+    *first, last = wishes
+    assert isinstance(last.change, CreateArray)
+    owner = _data_node(view, "create an exclusive array")
+    return (*first, replace(last, change=replace(last.change, owner=owner)))
+
+
+def _data_node(view: NodeView, action: str) -> NodeId:
+    if view.cluster.voter(view.me.node) is None:
+        cause = f"cannot {action} on {view.name}: it is a spectator, or has no vote yet"
+        raise RequestError(Reason(Code.CONFLICT, cause, "run the command on a voter"))
+    return view.me.node

@@ -1,0 +1,78 @@
+"""Exclusive arrays, through mdcadm and real daemons."""
+
+import json
+
+import pytest
+
+from tests.blocks import BLOCK_BYTES, spread
+from tests.cluster.images import assert_holds, assert_identical
+from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.test_adoption import done, mdcadm
+from tests.cluster.test_per_node import noisy_images, serving
+from tests.cluster.workload import Workload
+from tests.nbd_client import NbdClient
+
+pytestmark = pytest.mark.cluster
+
+
+def create(cluster, node, name, images, *options):
+    done(mdcadm(cluster, node, "-CR", name, "-l1", "-n2", *options, *map(str, images)))
+
+
+def refusal(cluster, node, *words):
+    result = mdcadm(cluster, node, *words)
+    assert result.returncode == 1, result
+    return result.stderr
+
+
+async def test_conversion_moves_and_refusals(tmp_path):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.start_all()
+        create(cluster, "a", "r", noisy_images(cluster), "--assume-clean")
+        cluster.until_running("r", "abc")
+        assert "not an exclusive array" in refusal(cluster, "a", "--activate", "r")
+        async with await NbdClient.connect(cluster.sockets("r")["b"], "r"):
+            assert "in use" in refusal(cluster, "a", "--exclusive", "r")
+            assert serving(cluster) == "abc"
+            done(mdcadm(cluster, "b", "--exclusive", "r"))
+            assert "in use" in refusal(cluster, "b", "--deactivate", "r")
+        for words in (("--activate",), ("--assemble", "--local", "--force", "--run")):
+            assert "active on b" in refusal(cluster, "a", *words, "r")
+        assert "--activate" in refusal(cluster, "a", "--assemble", "r")
+        plan = mdcadm(cluster, "a", "--activate", "--migrate", "--dry-run", "r")
+        assert "runs on: b -> a, b" in plan.stdout
+        assert serving(cluster) == "b"
+
+        done(mdcadm(cluster, "a", "--activate", "/dev/md/r", "--migrate"))
+        assert "Exclusive : yes, migrating" in mdcadm(cluster, "a", "--detail", "r").stdout
+        third = mdcadm(cluster, "c", "--activate", "--migrate", "--json", "r")
+        assert json.loads(third.stdout)["results"][0]["code"] == "conflict"
+        done(mdcadm(cluster, "b", "--deactivate", "r"))
+        assert serving(cluster) == "a"
+        done(mdcadm(cluster, "a", "--deactivate", "r"))
+        done(mdcadm(cluster, "a", "--assemble", "--scan", "--local"))
+        assert serving(cluster) == ""
+
+        done(mdcadm(cluster, "c", "--shared", "r"))
+        done(mdcadm(cluster, "c", "--assemble", "r"))
+        cluster.until_running("r", "abc")
+
+
+def test_failover_and_resync_away_from_the_writer(tmp_path):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.start_all()
+        first, second = "abc".replace(cluster.writer().name, "")
+        images = noisy_images(cluster)
+        create(cluster, first, "r", images, "--exclusive")
+        assert serving(cluster) == first
+        blocks = spread(100, cluster.detail("r").size_sectors * 512 // BLOCK_BYTES, 1, 1)
+        with Workload(cluster.sockets("r", first), blocks, 1) as load:
+            load.progress(first)
+            cluster[first].kill()
+        done(mdcadm(cluster, second, "--activate", "r"))
+        cluster[first].start()
+        assert cluster.until_in_sync("r").running == (second,)
+        assert f"active on {second}" in refusal(cluster, first, "--activate", "r")
+        done(mdcadm(cluster, second, "--deactivate", "r"))
+        assert_identical(images)
+        assert_holds(images[1], blocks)
