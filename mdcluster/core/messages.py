@@ -224,6 +224,7 @@ class PrepareReply:
     problem: Words
     found: tuple[tuple[DeviceId, Stamp], ...]
     missing: tuple[tuple[DeviceId, Words], ...]
+    pause_ms: int = added(0, since=4, optional=True)  # of writes on the sender, after a split
 
 
 @dataclass(frozen=True, slots=True)

@@ -332,6 +332,7 @@ class Node:
         self.witness.tend()
         effects = self.env.take_effects()
         for effect in effects:
+            self.responder.pauses.note(effect)
             if isinstance(effect, GATED):
                 self.gated += 1
         at_ms = self.env.timers.next_ms

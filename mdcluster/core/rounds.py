@@ -5,6 +5,7 @@
   named: another disk may have that name on the writer's;
 * open: a node opens the members of an array it is to run, and tells the age of each;
 * reshape: every node that runs the array says whether its md can take another shape now;
+* split: the same question before and after a split, for members that do not answer;
 * unused: before a stop or readonly round, every node says whether the array is open there;
 * stop: every node that runs the array stops it, or says that it is in use;
 * readonly: every node that runs the array admits no more writes to it, or says that it is in use;
@@ -45,6 +46,7 @@ class Kind(StrEnum):
     CLAIM = "claim"
     OPEN = "open"
     RESHAPE = "reshape"
+    SPLIT = "split"
     UNUSED = "unused"
     STOP = "stop"
     READONLY = "readonly"
@@ -59,6 +61,7 @@ class Reply:
     problem: str
     found: tuple[tuple[DeviceId, Stamp], ...] = ()
     missing: tuple[tuple[DeviceId, str], ...] = ()
+    pause_ms: int = 0
 
 
 @dataclass(slots=True)
@@ -140,6 +143,11 @@ class Rounds:
         round_ = self._new(Kind.RESHAPE, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, ()))
 
+    def split(self, array: ArrayId, lives: set[Life], done: Done) -> None:
+        """Have these lives confirm that no write is stuck on a member."""
+        round_ = self._new(Kind.SPLIT, array, lives, done, self._env.timing.prepare_deadline_ms)
+        self._ask(round_, Prepare(self._term, round_.op, array, ()))
+
     def check_unused(self, array: ArrayId, lives: set[Life], done: Done) -> None:
         """Ask these lives whether the array is open, without changing anything."""
         round_ = self._new(Kind.UNUSED, array, lives, done, self._env.timing.prepare_deadline_ms)
@@ -210,7 +218,7 @@ class Rounds:
             self._end(round_, ev.problem and f"node {self._env.name}: {ev.problem}")
 
     def on_prepare_reply(self, sender: Life, msg: PrepareReply) -> None:
-        self._reply(sender, msg.op, Reply(msg.problem, msg.found, msg.missing))
+        self._reply(sender, msg.op, Reply(msg.problem, msg.found, msg.missing, msg.pause_ms))
 
     def on_probe_reply(self, sender: Life, msg: ProbeReply) -> None:
         self._reply(sender, msg.op, Reply(msg.problem))
@@ -282,7 +290,7 @@ class Rounds:
     def give_way(self, array: ArrayId) -> None:
         """A failure is to be committed: a node that wants to join this array can wait."""
         for round_ in list(self.rounds.values()):
-            if round_.array == array and round_.kind is Kind.OPEN:
+            if round_.array == array and round_.kind in (Kind.OPEN, Kind.SPLIT):
                 self._end(round_, "interrupted by a member failure")
 
     def _note_over(self, op: int) -> None:

@@ -45,6 +45,7 @@ from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.exclusive import start_refusal
 from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
+from mdcluster.core.rules.snapshots import in_the_way
 from mdcluster.core.rules.voters import change_voters, forget_array
 from mdcluster.core.upgrade import Upgrade
 
@@ -231,6 +232,8 @@ class Evaluation:
         track = self._tracks().get(change.array)
         entry = track.committed if track and given_up else None
         if entry is not None and isinstance(entry.state, ArrayState):
+            if entry.state.snapshot is not None:
+                return Refused(in_the_way(entry.state.snapshot))
             change = replace(change, stamp=entry.stamp, serial=entry.state.last_serial)
         if self.may_forget(change):
             return forget_array(state, change)

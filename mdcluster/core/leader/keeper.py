@@ -53,6 +53,7 @@ from mdcluster.core.model import (
     RemoveVoter,
     SettleBitmap,
     SettleSize,
+    SettleSplit,
     SyncLimits,
 )
 from mdcluster.core.rules.geometry import end_sectors, needs_sync, survives_without
@@ -196,6 +197,8 @@ class Keeper:
         if state.bitmap is BitmapMode.PENDING:
             self._commits.own(SettleBitmap(state.uuid))
             return
+        if state.snapshot is not None and state.is_splitting:
+            self._commits.own(SettleSplit(state.uuid, state.snapshot.uuid))
         kind = needs_sync(state)
         if not self._replica.runs(state):
             if (kind is not None and not state.still) or state.sync is not None:

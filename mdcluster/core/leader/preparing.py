@@ -10,7 +10,7 @@ then.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commits import Commits
@@ -43,6 +43,8 @@ from mdcluster.core.model import (
     SetReadonly,
     SetSize,
     SettleBitmap,
+    SettleSplit,
+    SplitMember,
     StartArray,
     StopArray,
 )
@@ -115,6 +117,8 @@ class Preparing:
         return self._need_of_runners(change, state)
 
     def _need_of_runners(self, change: Change, state: ArrayState) -> tuple[Kind, set[Life]] | None:
+        if isinstance(change, SplitMember | SettleSplit) and self._running(state):
+            return Kind.SPLIT, self._running(state)
         # SettleBitmap: a node that left uncleanly acknowledges commits, but refuses this round.
         reshapes = isinstance(change, SetRaidDisks | SetSize | SetBitmap | SettleBitmap)
         if reshapes and self._running(state):
@@ -151,6 +155,8 @@ class Preparing:
             self._claim(track, ask, (_known(state, change),), lives)
         elif kind is Kind.OPEN:
             self._open(track, ask, state, lives)
+        elif kind is Kind.SPLIT:
+            self._quiet(track, state, "split", self._noting_pause(ask), lives)
         elif kind is Kind.RESHAPE:
             self._quiet(track, state, "reshape", self._rounds.reshape, lives)
         elif kind is Kind.STOP:
@@ -395,6 +401,20 @@ class Preparing:
                 ask(array, lives, done)
 
         return check
+
+    def _noting_pause(self, ask: Ask) -> AskNodes:
+        """A split round, whose answers tell how long each node suspended its writes."""
+
+        def begin(array: ArrayId, lives: set[Life], done: Done) -> None:
+            def answered(round_: Round, why: str) -> None:
+                if isinstance(ask.change, SettleSplit):
+                    pauses_ms = (reply.pause_ms for reply in round_.replies.values())
+                    ask.change = replace(ask.change, pause_ms=max(pauses_ms, default=0))
+                done(round_, why)
+
+            self._rounds.split(array, lives, answered)
+
+        return begin
 
     def _quiet(
         self,

@@ -15,6 +15,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import Prepared, Probed
 from mdcluster.core.local.departures import SHUTTING_DOWN, Departures
 from mdcluster.core.local.feeding import Feeding
+from mdcluster.core.local.split_pause import SplitPauses
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
 from mdcluster.core.model import ArrayId, DeviceId, Life, NodeId
 from mdcluster.core.rounds import ROUNDS_MAX
@@ -42,7 +43,8 @@ class Responder:
         self._spectator = spectator
         self._departures = departures
         self._feeding = feeding
-        self._asked_by: dict[int, tuple[NodeId, int]] = {}
+        self._asked_by: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, pause in ms
+        self.pauses = SplitPauses(env)
         self._newest_op: dict[ArrayId, int] = {}
 
     def on_prepare(self, sender: Life, msg: Prepare) -> None:
@@ -58,7 +60,10 @@ class Responder:
             return
         if any(claim.nonce and self._in_use(msg.array, claim.device) for claim in msg.claims):
             return  # asked again; the commit, or the release, is on its way
-        self._note(msg.op, sender.node, msg.term)
+        pause_ms = self.pauses.length_ms(msg.array)
+        if pause_ms is None and not (msg.claims or msg.stopping or msg.readonly):
+            return  # asked again once writes have resumed
+        self._note(msg.op, sender.node, msg.term, pause_ms or 0)
         if msg.stopping or msg.readonly:
             self._env.after((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
         else:
@@ -95,7 +100,7 @@ class Responder:
     def on_prepared(self, ev: Prepared) -> None:
         asked_by = self._asked_by.get(ev.op)
         if asked_by is not None:
-            reply = PrepareReply(asked_by[1], ev.op, ev.problem, ev.found, ev.missing)
+            reply = PrepareReply(asked_by[1], ev.op, ev.problem, ev.found, ev.missing, asked_by[2])
             self._env.send(asked_by[0], reply)
 
     def on_abandon(self, _: Life, msg: Abandon) -> None:
@@ -113,8 +118,8 @@ class Responder:
         if asked_by is not None:
             self._env.send(asked_by[0], ProbeReply(asked_by[1], ev.op, ev.problem))
 
-    def _note(self, op: int, writer: NodeId, term: int) -> None:
-        self._asked_by[op] = (writer, term)
+    def _note(self, op: int, writer: NodeId, term: int, pause_ms: int = 0) -> None:
+        self._asked_by[op] = (writer, term, pause_ms)
         while len(self._asked_by) > ROUNDS_MAX:
             del self._asked_by[next(iter(self._asked_by))]
 
@@ -127,7 +132,7 @@ class Responder:
 
     def forget_before(self, term: int) -> None:
         """Nobody waits for answers to an earlier writer any more."""
-        for op, (_, asked_in) in list(self._asked_by.items()):
+        for op, (_, asked_in, _) in list(self._asked_by.items()):
             if asked_in < term:
                 del self._asked_by[op]
                 self._env.timers.cancel((TIMER, str(op)))

@@ -55,7 +55,7 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
     for other in known:
         if other.uuid == state.uuid:
             return Reason(Code.CONFLICT, f"{name}: an array with UUID {state.uuid} already exists")
-        if other.name == state.name:
+        if state.name in (other.name, other.snapshot and other.snapshot.name):
             return Reason(
                 Code.CONFLICT,
                 f"{name}: the name is taken by another array of this cluster; choose one with "

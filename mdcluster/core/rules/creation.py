@@ -92,6 +92,9 @@ def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) 
 
 def taken(name: str, others: Iterable[ArrayState]) -> str:
     """Why a new array cannot be called so ('' if it can)."""
+    others = tuple(others)
+    if any(other.snapshot and other.snapshot.name == name for other in others):
+        return Reason(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
     owner = next((other for other in others if other.name == name), None)
     if owner is None:
         return ""
@@ -159,6 +162,9 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
 def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
     """Why the device must not be erased ('' if no array has it as a member, in use or not)."""
     for state in arrays:
+        if state.snapshot is not None and state.is_split(device):
+            cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
+            return Reason(Code.CONFLICT, cause, "--rejoin or --forget the snapshot first")
         if (member := state.member(device)) is not None:
             return Reason(
                 Code.CONFLICT,

@@ -20,6 +20,7 @@ from mdcluster.core.rules.geometry import (
     end_sectors,
     may_look,
     size_limit_sectors,
+    vacant_roles,
 )
 from mdcluster.core.rules.replacement import replacement_problem
 
@@ -142,10 +143,23 @@ def _member_problems(state: ArrayState) -> Iterator[str]:
         if member.state is not MemberState.FAULTY or not member.by_bitmap:
             yield f"removed member {member.device}: no bitmap covers the writes it missed"
         yield from (f"removed {member.device}: {why}" for why in _one_member(state, member))
+    yield from _snapshot_problems(state)
     held = frozenset(m.role for m in state.in_sync)
     for roles in data_sets(state.level, state.layout, state.raid_disks):
         if not held & roles:
             yield f"no member in sync for the data of roles {sorted(roles)}"
+
+
+def _snapshot_problems(state: ArrayState) -> Iterator[str]:
+    if (snapshot := state.snapshot) is None:
+        return
+    if problem := name_problem(snapshot.name):
+        yield f"snapshot: {problem}"
+    member = state.member(snapshot.device)
+    if member is None or member.state is not MemberState.FAULTY:
+        yield "the snapshot's member is missing or in use"
+    if state.level != 1 or snapshot.role not in vacant_roles(state):
+        yield "the snapshot has no vacant raid1 role to return to"
 
 
 def _one_member(state: ArrayState, member: Member) -> Iterator[str]:

@@ -1,0 +1,37 @@
+"""Measures how long a split suspends writes on this node."""
+
+from dataclasses import dataclass
+
+from mdcluster.core.effects import Activate, Apply, Effect, LeaveArray
+from mdcluster.core.env import Env
+from mdcluster.core.model import ArrayId, ArrayState
+
+
+@dataclass(slots=True)
+class _Pause:
+    began_ms: int
+    ended_ms: int | None = None
+
+
+class SplitPauses:
+    """From the Apply that drops the member to the Activate that lets writes continue."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._pauses: dict[ArrayId, _Pause] = {}
+
+    def note(self, effect: Effect) -> None:
+        if isinstance(effect, Apply) and isinstance(state := effect.entry.state, ArrayState):
+            if state.is_splitting and self._env.me in state.running:
+                self._pauses.setdefault(state.uuid, _Pause(self._env.now_ms))
+            else:
+                self._pauses.pop(state.uuid, None)
+        elif self._pauses and isinstance(effect, Activate | LeaveArray):
+            pause = self._pauses.get(effect.array)
+            if pause is not None and pause.ended_ms is None:
+                pause.ended_ms = self._env.now_ms
+
+    def length_ms(self, array: ArrayId) -> int | None:
+        """None while writes are still suspended; 0 if the array is not being split."""
+        pause = self._pauses.get(array, _Pause(0, 0))
+        return None if pause.ended_ms is None else pause.ended_ms - pause.began_ms
