@@ -67,7 +67,11 @@ class Agent:
 
     def _is_meant_to_run(self) -> bool:
         arrays = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
-        return any(a.name == self._name and a.active and not a.stopped_here for a in arrays)
+        # An exclusive array may have a start that still waits for a fence; a stop cancels it.
+        return any(
+            a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))
+            for a in arrays
+        )
 
 
 def _in_kernel(name: str) -> bool:

@@ -73,6 +73,13 @@ class Changes:
     def change_assemble_on(self, array: str, name: str) -> m.Change:
         return m.StartArray(m.ArrayId(array), node=self._host(name).node)
 
+    def change_exclusive(self, array: str, name: str) -> m.Change:
+        return m.SetExclusive(m.ArrayId(array), True, self._host(name).node)
+
+    def change_activate(self, array: str, name: str, *options: str) -> m.Change:
+        node, migrate = self._host(name).node, "migrate" in options
+        return m.StartArray(m.ArrayId(array), node=node, exclusive=True, migrate=migrate)
+
     def change_bitmap(self, array: str, kind: str) -> m.Change:
         return m.SetBitmap(m.ArrayId(array), kind == "internal")
 

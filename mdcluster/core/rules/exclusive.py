@@ -43,8 +43,8 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
     if isinstance(change, JoinRunner) or change.node is None:
         hint = f"run mdcadm --activate {state.name} on the node that is to use it"
         return Reason(Code.CONFLICT, f"{state.name} is exclusive", hint)
-    owners = [life.node for life in state.running]
-    if change.node in owners or len(owners) < (OWNERS_MAX if change.migrate else 1):
+    owners = [life.node for life in state.running if life.node != change.node]
+    if len(owners) < (OWNERS_MAX if change.migrate else 1):
         return ""
     names = " and ".join(sorted(map(name_of, owners)))
     hint = f"run mdcadm --deactivate {state.name} there first"
