@@ -73,7 +73,7 @@ class Resync:
 
     speed_max_kib: int = 0
     window_min_kib: int = 1024
-    window_max_kib: int = 32 * 1024
+    window_max_kib: int = 256 * 1024
 
 
 @dataclass(frozen=True, slots=True)

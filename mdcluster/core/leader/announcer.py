@@ -51,6 +51,7 @@ class Announcer:
         self._moved_ms = 0  # when the last of these confirmed
         self._free: set[Life] = set()  # those that move alone and are known to hold nothing
         self._problems: dict[Life, str] = {}
+        self._idle: dict[Life, bool] = {}
         self._resend_ms = 0
         self.key: TimerKey = ("resync", state.uuid, "hold")
 
@@ -58,6 +59,11 @@ class Announcer:
     def confirmed(self) -> bool:
         """All that were told the latest have confirmed it (or are gone)."""
         return not self._unconfirmed
+
+    @property
+    def others_idle(self) -> bool:
+        """Whether each other node has last reported that it is not writing."""
+        return all(self._idle.get(life) for life in self.others)
 
     @property
     def settled(self) -> bool:
@@ -167,6 +173,7 @@ class Announcer:
             return False
         if (msg.lo_sectors, msg.hi_sectors) != (told.lo_sectors, told.hi_sectors):
             return False
+        self._idle[sender] = msg.idle
         if msg.problem:
             self._problems[sender] = msg.problem  # the timer asks again
             self._due[sender] = self._for_new_turn(sender, told)

@@ -39,6 +39,7 @@ from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.windows import Pace
+from mdcluster.core.local.activity import Activity
 from mdcluster.core.messages import HoldAck, HoldReport
 from mdcluster.core.model import (
     LOOKING,
@@ -126,6 +127,7 @@ class Pass:
         self._clean_to = 0  # nothing is dirty between complete and here
         self._due_ms = 0  # no new window before
         self._pace = Pace(env, limits)
+        self._activity = Activity()
         self._started = False
         self._stopping = 0  # StopSync effects not yet answered
         self._tries = 0
@@ -491,6 +493,7 @@ class Pass:
             self._copy(self._holds.window[1])
 
     def _window_end(self, lo: int) -> int:
+        self._pace.idle = self._activity.idle and self._holds.others_idle
         return min(self._pace.window_end(self._state, max(lo, self._clean_to)), self._end)
 
     def _announce(self, hi: int) -> None:
@@ -527,13 +530,14 @@ class Pass:
             self._halt(self._failed(problem))
             return
         self._tries, self._problem = 0, ""
-        self._due_ms = self._pace.copied(max(lo, min(self._clean_to, hi)), hi)
+        self._due_ms = self._pace.copied(max(lo, min(self._clean_to, hi)), hi, event.copied_sectors)
+        self._activity.sample(event.write_count, self._env.now_ms)
         self._complete = hi
         self._mismatched += event.mismatched_sectors
         self._skip(event.next_dirty_sectors)
         self._notify("sync_moved")
-        self._checkpoint()
         self._advance()
+        self._checkpoint()  # last: suspended writes must not wait for its journal write
 
     def _skip(self, next_dirty_sectors: int) -> None:
         """Leave out a clean range that reaches beyond what is announced.

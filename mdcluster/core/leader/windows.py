@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import replace
 from statistics import median
 
 from mdcluster.core.env import Env
@@ -11,6 +12,7 @@ from mdcluster.core.rules.geometry import chunk_grain, end_sectors
 
 _ALIGN_SECTORS = 128
 """64 KiB: md copies so much at a time (RESYNC_BLOCK_SIZE of drivers/md/raid1-10.c)."""
+_SMALL_CHUNK_SECTORS = 2048
 
 
 TRIAL_EVERY = 4
@@ -18,15 +20,24 @@ TRIALS_MIN = 5
 """Before they count for anything."""
 TRIALS_KEPT = 31
 
+IDLE_TARGETS = 20
+"""While no node writes, a range may stay suspended for this many times hold_target_ms."""
+IDLE_GROWTH = 8
+"""The most that one idle window exceeds the amount that the speed was measured on."""
+SPARSE_SECTORS = 16 * 2048
+"""A mostly clean window counts as this large at most: the next one may be dirty throughout."""
+LIMITED_WINDOW_MS = 500
+"""With a speed limit, a window covers at most this much time: a larger one gains no speed."""
+
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
     """Where a window of about this size that begins at `lo` ends.
 
-    At the end of a chunk of the bitmap if such a window is not larger than `max`, else of a
-    chunk of the array (md takes no other sync_max); at the end of the array at the latest.
+    At the end of a chunk of the bitmap if those are small and fit `max`, else of a chunk of
+    the array (md takes no other sync_max); at the end of the array at the latest.
     """
     grain = chunk_grain(state)
-    if grain > max_sectors:
+    if grain > min(max_sectors, _SMALL_CHUNK_SECTORS):
         grain = max(state.chunk_sectors, _ALIGN_SECTORS)
     hi = (lo_sectors + size_sectors) // grain * grain
     if hi <= lo_sectors:
@@ -62,11 +73,15 @@ class Pace:
     writes hardly shorter and copy next to nothing; then half of a hold is for the copying. What is
     fixed is found by trials, for disks are busier now and then: each fourth window is half or twice
     as large as the one before it, and the median counts of what such pairs tell.
+
+    While no node writes (`idle`), windows are much larger, so that this cost no longer matters.
     """
 
     def __init__(self, env: Env, limits: SyncLimits) -> None:
         self._env, self.limits = env, limits
         self.size_sectors = limits.window_start_sectors
+        self.idle = False
+        self._idle_sectors = 0
         self._held_since_ms: dict[int, int] = {}  # window end -> when it was announced
         self._copied_since_ms = 0
         self._done_ms = 0  # the last window was
@@ -86,11 +101,23 @@ class Pace:
 
     def window_end(self, state: ArrayState, lo_sectors: int) -> int:
         """Where the next window ends, if it begins at `lo`."""
-        size, limits = self.size_sectors, self.limits
-        if self._tries:
+        size, limits = self.size_sectors, self._bounds()
+        size = min(size, limits.window_max_sectors)
+        if self.idle and self.ahead:
+            size = min(max(size, self._idle_sectors), limits.window_max_sectors)
+        elif self._tries:
             half = size >= 2 * limits.window_min_sectors
             size = size // 2 if half else min(2 * size, limits.window_max_sectors)
         return window_end(state, lo_sectors, size, limits.window_max_sectors)
+
+    def _bounds(self) -> SyncLimits:
+        limits = self.limits
+        if not limits.speed_max_kib:
+            return limits
+        useful = max(
+            2 * limits.speed_max_kib * LIMITED_WINDOW_MS // 1000, limits.window_min_sectors
+        )
+        return replace(limits, window_max_sectors=min(useful, limits.window_max_sectors))
 
     def announced(self, complete: int, hi: int, since_ms: int) -> None:
         if self._tries and hi not in self._held_since_ms:
@@ -102,21 +129,30 @@ class Pace:
         """A window is being copied from now on."""
         self._copied_since_ms = self._env.now_ms
 
-    def copied(self, lo: int, hi: int) -> int:
+    def copied(self, lo: int, hi: int, dirty_sectors: int | None = None) -> int:
         """The window is done; returns when (ms) the next one is due, for the speed limit."""
         now_ms, sectors = self._env.now_ms, hi - lo
+        dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
+        sectors = min(sectors, max(dirty, SPARSE_SECTORS))
         since_ms = self._held_since_ms.pop(hi, self._copied_since_ms)
         took_ms = now_ms - max(since_ms, self._done_ms)
         self._done_ms, self._windows = now_ms, self._windows + 1
+        fits = sectors * self._idle_window_ms() // max(took_ms, 1)
+        self._idle_sectors = min(fits, IDLE_GROWTH * max(dirty, 1))
         if hi in self._trials:
             self._compare(sectors, took_ms)
         else:
             self._before = sectors, took_ms
             self.size_sectors = adapted(
-                self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self.limits
+                self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self._bounds()
             )
         self._trials = {end for end in self._trials if end > hi}
         return self._copied_since_ms + pace_ms(sectors, self.limits.speed_max_kib)
+
+    def _idle_window_ms(self) -> int:
+        """Half of the time that a range is suspended: it is announced one window ahead."""
+        timing = self._env.timing
+        return min(IDLE_TARGETS * timing.hold_target_ms, timing.hold_deadline_ms // 2) // 2
 
     def _compare(self, sectors: int, took_ms: int) -> None:
         """What a window of no size would take, by this one and the one before."""

@@ -15,12 +15,14 @@ Rules of this file:
   whole, as if by an announcement older than any.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 from mdcluster.core.effects import HoldRange
 from mdcluster.core.env import Env
 from mdcluster.core.events import Held
+from mdcluster.core.local.activity import Activity
 from mdcluster.core.messages import Hold, HoldAck, HoldReport
 from mdcluster.core.model import ARRAYS_MAX, ArrayId, ArrayState, Life
 
@@ -79,6 +81,7 @@ class Holds:
         self._ended: dict[ArrayId, int] = {}  # the last pass known to be over
         self._asked: dict[ArrayId, int] = {}  # HoldRange effects not yet answered
         self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # lo, hi, since when
+        self._activity: defaultdict[ArrayId, Activity] = defaultdict(Activity)
 
     def inherit(self, array: ArrayId) -> None:
         """md runs it since before this process began; all of it is held."""
@@ -137,6 +140,7 @@ class Holds:
         """The driver has carried out a HoldRange (they complete in the order asked)."""
         left = max(self._asked.get(event.array, 0) - 1, 0)
         self._asked[event.array] = left
+        self._activity[event.array].sample(event.write_count, self._env.now_ms)
         present = self._announced.get(event.array)
         if present is None or left:
             return
@@ -150,7 +154,10 @@ class Holds:
 
     def _ack(self, present: _Announced, problem: str) -> None:
         hold = present.hold
-        ack = HoldAck(hold.term, hold.array, hold.serial, hold.lo_sectors, hold.hi_sectors, problem)
+        idle = self._activity[hold.array].idle
+        ack = HoldAck(
+            hold.term, hold.array, hold.serial, hold.lo_sectors, hold.hi_sectors, problem, idle
+        )
         self._env.send(present.writer.node, ack)
 
     def note(self, report: HoldReport) -> None:
@@ -190,6 +197,7 @@ class Holds:
         self._announced.pop(array, None)
         self._asked.pop(array, None)
         self._ranges.pop(array, None)
+        self._activity.pop(array, None)
 
     def on_state(self, state: ArrayState) -> None:
         """A state that is released (all have applied it), or that stopped the array here.

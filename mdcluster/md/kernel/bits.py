@@ -140,6 +140,12 @@ class OwnSlot:
         """The first sector from there on that is to be copied."""
         return next((lo for lo, _ in self.needed_in(from_sectors, self._covered)), None)
 
+    def next_set(self, from_sectors: int) -> int | None:
+        """The first sector from there on whose bit is set on the members, needed or not."""
+        bits = raw.union(filter(None, self._read(self.offset_sectors).values()))
+        extents = raw.sector_extents(bits, self._covered, self._chunk, lo_sectors=from_sectors)
+        return next((lo for lo, _ in extents), None)
+
     def _mark(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._count):
             raw.set_range(self._needed, first, end)

@@ -426,13 +426,18 @@ class KernelHolds(KernelState):
 
 def moves(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
     """The writes that take the suspended range from old to new, in an order that always holds
-    what both have in common (each write is in force, and drained, when it returns)."""
+    what both have in common (each write is in force, and drained, when it returns).
+
+    Each write stalls all I/O for an RCU grace period, so a range is emptied with one write, at the
+    position where the next window begins.
+    """
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:
-        return [("suspend_hi", 0)] * (old_hi != 0) + [("suspend_lo", 0)] * (old_lo != 0)
+        return [("suspend_lo", old_hi) if old_lo else ("suspend_hi", 0)] * (old_lo < old_hi)
     low = [("suspend_lo", lo)] * (lo != old_lo)
     high = [("suspend_hi", hi)] * (hi != old_hi)
-    return low + high if old_lo >= old_hi or lo < old_lo else high + low
+    low_first = lo >= old_hi if old_lo >= old_hi else lo < old_lo
+    return low + high if low_first else high + low
 
 
 def _refused_ranges(member: Attached) -> list[tuple[int, int]]:

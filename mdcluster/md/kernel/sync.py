@@ -27,6 +27,7 @@ md copies by itself; what is decided here is how far. Rules of this file:
 import os
 import select
 import threading
+import time
 from collections.abc import Iterable
 from functools import partial
 from typing import Final
@@ -39,6 +40,8 @@ from mdcluster.md.kernel.state import Attached
 
 LOOK_MS: Final = 20
 """How often to look when md tells nothing (sync_completed is notified at most stops)."""
+CHECK_S: Final = 0.2
+"""How often to look for failed members while md copies."""
 LAST_PIECE_SECTORS: Final = 128
 """Of a replacement, or a chunk if that is more: md's positions are whole chunks."""
 _ACTIONS: Final = {
@@ -198,7 +201,18 @@ class KernelSync:
         if array.slot is not None and self.kind is not SyncKind.CHECK:
             array.slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
-        return SyncStep(hi, planned, min(moved, planned), self.next_dirty(hi), found)
+        return SyncStep(hi, planned, min(moved, planned), self._next_copied(hi), found)
+
+    def _next_copied(self, position: int) -> int:
+        """A degraded md also copies the chunks that this host has written since the sync began.
+        Taken for clean, any number of them would fall into a single window."""
+        array, needed = self._array, self.next_dirty(position)
+        if needed == position or array.slot is None or not (array.recovering or array.vacant):
+            return needed
+        found = array.slot.next_set(self._at_sectors)
+        if found is None:
+            return needed
+        return min(needed, max(position, array.geometry.sync_position(found)))
 
     def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
         slot = self._array.slot
@@ -313,12 +327,17 @@ class KernelSync:
         try:
             poller = select.poll()
             poller.register(fd, select.POLLPRI | select.POLLERR)
-            while not self._is_at(md_sectors):
-                self._refuse_if_stopped()
-                self._refuse_if_pending()
-                os.pread(fd, 64, 0)  # or the poll tells of what was there before
-                if not self._is_at(md_sectors):
-                    poller.poll(LOOK_MS)
+            check_s = time.monotonic() + CHECK_S
+            while True:
+                done = os.pread(fd, 64, 0).split()[0]  # also rearms the poll
+                on_the_way = done.isdigit() and (md_sectors is None or int(done) < md_sectors)
+                if not on_the_way or self._stopping or time.monotonic() >= check_s:
+                    if self._is_at(md_sectors):
+                        return
+                    self._refuse_if_stopped()
+                    self._refuse_if_pending()
+                    check_s = time.monotonic() + CHECK_S
+                poller.poll(LOOK_MS)
         finally:
             os.close(fd)
 

@@ -14,6 +14,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -53,6 +54,12 @@ class AttributeFault(DriverError):
         super().__init__(
             f"{path} cannot be {action}: {why} ({code})" + (f"; {advice}" if advice else "")
         )
+
+
+@lru_cache(maxsize=4096)
+def _below(folder: Path, name: str) -> Path:
+    """Joining a path takes longer than reading the attribute."""
+    return folder / name
 
 
 def read_attribute(path: Path) -> str:
@@ -101,10 +108,10 @@ class MemberDir:
         return self.path.name.removeprefix("dev-")
 
     def read(self, attribute: str) -> str:
-        return read_attribute(self.path / attribute)
+        return read_attribute(_below(self.path, attribute))
 
     def write(self, attribute: str, value: str | int) -> None:
-        write_attribute(self.path / attribute, value)
+        write_attribute(_below(self.path, attribute), value)
 
     @property
     def flags(self) -> frozenset[str]:
@@ -136,7 +143,7 @@ class MemberDir:
     @property
     def block(self) -> Path:
         """Its directory as a block device, with `stat` and `inflight`."""
-        return self.path / "block"
+        return _below(self.path, "block")
 
     @property
     def is_gone(self) -> bool:
@@ -188,7 +195,7 @@ class MemberDir:
         return counted[6] if len(counted) > 6 else 0
 
     def _counted(self, attribute: str) -> list[int]:
-        return _numbers(self.block / attribute)
+        return _numbers(_below(self.block, attribute))
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,16 +207,16 @@ class ArrayDir:
 
     @property
     def path(self) -> Path:
-        return self.root / "block" / self.name / "md"
+        return _below(self.root, f"block/{self.name}/md")
 
     def exists(self) -> bool:
         return self.path.is_dir()
 
     def read(self, attribute: str) -> str:
-        return read_attribute(self.path / attribute)
+        return read_attribute(_below(self.path, attribute))
 
     def write(self, attribute: str, value: str | int) -> None:
-        write_attribute(self.path / attribute, value)
+        write_attribute(_below(self.path, attribute), value)
 
     @property
     def state(self) -> str:
@@ -241,9 +248,10 @@ class ArrayDir:
     @property
     def write_count(self) -> int | None:
         """Writes that md has completed; None if the statistics are switched off."""
-        block = self.path.parent
-        counted = _numbers(block / "stat")
-        return counted[4] if counted and any(_numbers(block / "queue/iostats")) else None
+        counted = _numbers(_below(self.path, "../stat"))
+        return (
+            counted[4] if counted and any(_numbers(_below(self.path, "../queue/iostats"))) else None
+        )
 
     def member(self, name: str) -> MemberDir:
         return MemberDir(self.path / f"dev-{name}")

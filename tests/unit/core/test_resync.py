@@ -608,15 +608,15 @@ def test_windows_shrink_when_writes_are_held_too_long_and_grow_again() -> None:
 
 
 def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
-    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=8192))
+    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=16384))
     bench.running()
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 8 * MIB)]
     assert bench.held(N2) == (0, 8 * MIB)  # nothing ahead
     bench.later(100)
     assert bench.reached(8 * MIB) == []
     assert bench.held(N2) == (0, 0)
-    assert "is pausing for 900 ms: speed limit" in bench.waits_for()
-    bench.later(899)
+    assert "is pausing for 400 ms: speed limit" in bench.waits_for()
+    bench.later(399)
     assert bench.held(N2) == (0, 0)
     bench.later(1)
     assert bench.held(N2)[0] == 8 * MIB
@@ -624,12 +624,12 @@ def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
 
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
     """Or a member that comes back after an hour would take as long as a new one."""
-    bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=8192))
+    bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=16384))
     bench.begin()
     bench.bits(next_dirty=48 * MIB)
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 56 * MIB)]  # from 0 on: md notes own writes
     bench.reached(56 * MIB)
-    assert "is pausing for 1000 ms: speed limit" in bench.waits_for()
+    assert "is pausing for 500 ms: speed limit" in bench.waits_for()
 
 
 # --- checkpoints -------------------------------------------------------------------------------

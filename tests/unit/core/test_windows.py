@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from mdcluster.core.env import Env
 from mdcluster.core.leader.windows import Pace, adapted, pace_ms, window_end
+from mdcluster.core.local.activity import Activity
 from mdcluster.core.model import ArrayState, SyncLimits
 from mdcluster.core.timing import Timing
 from tests.unit.core.samples import MIB, N1, mirror
@@ -124,3 +125,43 @@ def test_no_window_is_meant_to_last_as_long_as_its_deadline() -> None:
     disks.copy(50)
     disks.copy(200)
     assert median(disks.held_ms[50:]) <= disks.env.timing.hold_deadline_ms
+
+
+def test_idle_nodes_get_nearly_the_speed_of_the_disks():
+    disks = Disks(fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB))
+    disks.pace.idle = True
+    assert disks.copy(40) > 0.95 * 150
+    assert max(disks.held_ms) < 2500
+    disks.pace.idle = False
+    disks.copy(10)
+    assert max(disks.held_ms[42:]) < 500, "only the windows already announced are long"
+
+
+@pytest.mark.parametrize("idle", [False, True])
+def test_clean_windows_do_not_grow_to_the_limit(idle):
+    env = Env(N1, "one", Timing(), seed=1)
+    pace, state = Pace(env, SyncLimits(window_max_sectors=1024 * MIB)), mirror()
+    pace.idle, lo = idle, 0
+    for _ in range(100):
+        hi = pace.window_end(replace(state, size_sectors=1 << 40), lo)
+        assert hi - lo <= 40 * MIB
+        pace.begins()
+        env.now_ms += 1
+        pace.copied(lo, hi, 128)
+        lo = hi
+
+
+def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
+    pace = Pace(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=10240))
+    pace.idle = True
+    for chunk_mib in (1, 16, 64):
+        assert (
+            pace.window_end(replace(mirror(), bitmap_chunk_sectors=chunk_mib * MIB), 0) == 5 * MIB
+        )
+
+
+def test_a_node_is_idle_five_seconds_after_its_last_write():
+    activity = Activity()
+    samples = [(0, 0), (3, 100), (3, 5099), (3, 5100), (4, 5200), (None, 20_000), (None, 30_000)]
+    seen = [activity.sample(*one) or activity.idle for one in samples]
+    assert seen == [True, False, False, True, False, False, False]

@@ -69,7 +69,9 @@ def test_what_is_held_already_is_not_written_again(same: tuple[int, int]) -> Non
 def test_a_window_that_slides_never_holds_from_the_start() -> None:
     assert moves((0, 0), (8, 12)) == [("suspend_lo", 8), ("suspend_hi", 12)]
     assert moves((4, 8), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
-    assert moves((4, 8), (0, 0)) == [("suspend_hi", 0), ("suspend_lo", 0)]
+    assert moves((4, 8), (0, 0)) == [("suspend_lo", 8)]
+    assert moves((8, 8), (8, 12)) == [("suspend_hi", 12)]
+    assert moves((99, 99), (8, 12)) == [("suspend_hi", 12), ("suspend_lo", 8)]
 
 
 def test_notes_survive_a_process(tmp_path: Path) -> None:

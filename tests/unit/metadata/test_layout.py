@@ -88,7 +88,7 @@ def test_adoption_takes_the_largest_area_that_fits() -> None:
         layout.area_with(7, area.slot_bytes)
 
 
-@pytest.mark.parametrize("tib", [1, 4, 16])
+@pytest.mark.parametrize("tib", [16, 64])
 def test_adoption_takes_a_coarser_bitmap_where_there_is_little_room(tib: int) -> None:
     """mdadm before 3.3 left 1 MiB before the data, however large the device."""
     covered = tib << 31

@@ -253,7 +253,7 @@ FORBIDDEN = [
     ("-G x -b /f", 2, "a file cannot be shared by nodes"),
     ("-G x -b internal -n3", 1, "--bitmap changes cannot be used with other geometry changes"),
     ("-G x -b internal -a y", 1, "--bitmap changes cannot be used with other geometry changes"),
-    ("-G x -b internal --bitmap-chunk=64M", 1, "the bitmap chunk size cannot be changed"),
+    ("-G x -b none --bitmap-chunk=64M", 2, "contradict each other"),
     (
         "-G x -Z 1G",
         1,
