@@ -190,6 +190,11 @@ def _names(array: ArrayDetail) -> Iterator[str]:
         yield _row("This Node", "stopped")
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
+    for member in array.members:
+        if member.ordering:  # by number: scripts look for paths to find the rows of the table
+            text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
+            text += f", ordering: {member.ordering}"
+            yield _row(f"Member {member.number} Cache", printable(text))
     if check := array.last_check:
         verb = "repaired" if check.kind is SyncWord.REPAIR else "differ"
         found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""

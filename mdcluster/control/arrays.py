@@ -77,6 +77,9 @@ class MemberInfo(NamedTuple):
     minor: int = 0
     replacement: bool = False
     former_path: str = ""
+    write_cache: str = ""  # these three only in the answer to `detail`; '': unknown
+    fua: bool = False
+    ordering: str = ""
 
 
 class SyncWord(StrEnum):

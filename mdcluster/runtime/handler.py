@@ -58,6 +58,7 @@ from mdcluster.members.registry import Registry
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests import RequestError, Requests, Wish, plan, views
 from mdcluster.requests.build import KEYWORDS
+from mdcluster.requests.caches import with_caches
 from mdcluster.requests.differences import Names
 from mdcluster.requests.names import find_array, find_nodes, shown, with_paths
 from mdcluster.requests.scope import is_stopped_here
@@ -220,7 +221,7 @@ class Handler:
         waiting = tuple(w for w in self._waiting(view) if w.subject == state.name)
         detail = views.detail(view, here, state, self._speeds)
         detail = detail._replace(stopped_here=self._stopped_here(state))
-        sink.done("", detail._replace(waiting=waiting))
+        sink.done("", await with_caches(detail._replace(waiting=waiting)))
 
     async def _wait(self, state: ArrayState, sink: ReplySink) -> None:
         """Until no pass is under way or due."""

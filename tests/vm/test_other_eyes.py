@@ -45,7 +45,7 @@ def by_label(text: str) -> list[tuple[str, str]]:
         assigned = re.match(r"[A-Za-z_0-9]+=", line)
         label, mark, value = line.partition("=" if assigned else " : ")
         label, value = label.strip(), " ".join(value.split())
-        if label and not label.startswith("/dev/") and label not in OF_A_CLUSTER:
+        if label and not label.startswith(("/dev/", "Member ")) and label not in OF_A_CLUSTER:
             pairs.append((label, "" if label in OF_ITS_PLACE or not mark else value))
     return pairs
 

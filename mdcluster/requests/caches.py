@@ -1,0 +1,29 @@
+"""The write caches of an array's members on this host, for `--detail`."""
+
+import asyncio
+import os
+
+from mdcluster.blockdev import attribute, sysfs_dir
+from mdcluster.control.arrays import ArrayDetail, MemberInfo
+
+READ_S = 1.0
+"""Queue attributes can block while the kernel freezes the queue of a hanging disk."""
+
+
+async def with_caches(detail: ArrayDetail) -> ArrayDetail:
+    read = asyncio.to_thread(lambda: tuple(map(_with_cache, detail.members)))
+    try:
+        return detail._replace(members=await asyncio.wait_for(read, READ_S))
+    except TimeoutError:
+        return detail
+
+
+def _with_cache(member: MemberInfo) -> MemberInfo:
+    device = sysfs_dir(member.path)
+    if device is None:
+        is_file = os.path.isfile(member.path)
+        return member._replace(write_cache="file", ordering="fsync") if is_file else member
+    disk = device.parent if attribute(device, "partition") else device
+    cache, fua = attribute(disk, "queue/write_cache"), attribute(disk, "queue/fua") == "1"
+    orderings = {"write back": "flush+fua" if fua else "flush", "write through": "drain"}
+    return member._replace(write_cache=cache, fua=fua, ordering=orderings.get(cache, ""))
