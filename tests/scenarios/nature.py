@@ -225,6 +225,11 @@ class Nature:
         self.world.agent_works[name] = what == "works"
         self.world.agent_run_ms[name] = int(run_ms)
 
+    def do_auto_re_add(self, delay_ms: str) -> None:
+        """auto-re-add 1000: the running daemons have this policy, with this first delay."""
+        for name in self.hosts:
+            self._live(name).core.keeper.re_adder.delay_ms = int(delay_ms)
+
     def do_reservations(self, *names: str) -> None:
         """reservations a b: these running daemons fence by reservations."""
         for name in names:

@@ -32,6 +32,7 @@ from mdcluster.core.model import (
     RemoveMember,
     Stamp,
 )
+from tests.sim import readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 
 if TYPE_CHECKING:
@@ -124,6 +125,7 @@ class Checkers:
         newest = self.newest_seen.get(entry.key)
         if newest is None or newest.stamp < entry.stamp:
             self._stays_gone(entry, newest)
+            readding.check(self.world, entry, newest)
             self._lives_ended(entry, newest)
             self.newest_seen[entry.key] = entry
             self._nothing_undone(entry)

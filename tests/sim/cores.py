@@ -22,7 +22,7 @@ def node_core(host: Host) -> Node:
         window_max_sectors=quirks.window_max_blocks * BLOCK_SECTORS,
         window_start_sectors=min(8, quirks.window_max_blocks) * BLOCK_SECTORS,
     )
-    return Node(
+    node = Node(
         me=host.life,
         name=host.name,
         timing=host.world.timing,
@@ -43,3 +43,5 @@ def node_core(host: Host) -> Node:
         inherited=tuple(host.md.arrays),
         outlives=host.outlives,
     )
+    node.keeper.re_adder.delay_ms = quirks.re_add_delay_ms
+    return node

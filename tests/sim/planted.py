@@ -40,6 +40,7 @@ from mdcluster.core.model import (
     DeviceId,
     EndLife,
     Entry,
+    FailMember,
     ForgetArray,
     Life,
     MemberState,
@@ -51,7 +52,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import array_scenes, hiccups, hosts, retiming, scenes
+from tests.sim import array_scenes, hiccups, hosts, readding, retiming, scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -638,6 +639,11 @@ PLANTED: dict[str, Planted] = {
         ((ArrayState, "trusts_bitmap", ArrayState.writes_bitmap),),
         scenes.mix_of(array_scenes.crash_while_bitmap_is_added, bitmap=False),
         "(6)",
+    ),
+    "failed_by_hand_is_re_added": Planted(
+        ((FailMember, "io_error", property(lambda self: True, lambda self, value: None)),),
+        scenes.mix_of(readding.failed_by_hand_in_outage, quirks=Quirks(re_add_delay_ms=200)),
+        "(3)",
     ),
     "members_are_erased": Planted(
         ((Evaluation, "_erase_refusal", lambda self, change, first: None),),

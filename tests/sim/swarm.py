@@ -120,6 +120,7 @@ def random_mix(seed: int) -> Mix:
     quirks.serial_holds = late_rng.random() < 0.4
     quirks.window_max_blocks = late_rng.choice((32, 32, 4))
     quirks.jams = quirks.serial_holds and late_rng.random() < 0.5
+    quirks.re_add_delay_ms = Random(f"re-add {seed}").choice((100, 700, *[None] * 6))
     mix = Mix(
         quirks=quirks,
         hosts=rng.choice((3, 3, 3, 4, 5)),

@@ -80,6 +80,7 @@ class Quirks:
     """What the kernels, and the policies, of this world are like."""
 
     local_fault: str = "fail"
+    re_add_delay_ms: int | None = None  # None: no automatic re-add
     copies_short: float = 0.0  # how many steps of a pass are cut short
     sweep_us: int = 300_000  # pause between two sweeps of clean bits
     keeps_needed: bool = False  # md keeps NEEDED bits until it copies them itself

@@ -1,0 +1,41 @@
+"""Automatic re-adds: their check, and scenes for them."""
+
+from mdcluster.core.model import ArrayState, FailMember, MemberState, ReAddMember
+from tests.sim.disks import EVERY_HOST
+
+
+def check(world, entry, before):
+    """The writer never brings back a member that an administrator has failed."""
+    if before is None or before.stamp.term != entry.stamp.term:
+        return
+    if not isinstance(entry.state, ArrayState):
+        return
+    wishes = world.workload.wishes
+    for was in before.state.members:
+        now = entry.state.member(was.device)
+        if was.state is not MemberState.FAULTY or now is None or now.state is was.state:
+            continue
+        if entry.recent[-1] in wishes:
+            continue
+        world.load["members re-added by policy"] += 1
+        asked = (wishes[one].change for one in reversed(entry.recent) if one in wishes)
+        commands = (c for c in asked if isinstance(c, FailMember | ReAddMember))
+        if isinstance(next((c for c in commands if c.device == was.device), None), FailMember):
+            world.check.fail(f"(3) {entry.stamp} undoes an administrator's --fail of {was.device}")
+
+
+def outage(run, then=lambda state, device: None):
+    """All hosts lose one member for a while."""
+    world, state = run.world, run.world.workload.array()
+    device = state.in_sync[-1].device
+    disk = world.disk_of(device)
+    disk.bad_writes.add(EVERY_HOST)
+    world.after_us(1_000_000, then, state, device)
+    world.after_us(1_500_000, disk.mend)
+
+
+def failed_by_hand_in_outage(run):
+    def fail(state, device):
+        run.world.workload.wish(FailMember(state.uuid, device, "told to"))
+
+    outage(run, fail)

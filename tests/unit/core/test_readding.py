@@ -1,0 +1,67 @@
+"""The schedule of automatic re-adds, and the rule that guards them."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster.core import model as m
+from mdcluster.core.leader.readding import ReAdder
+from mdcluster.core.rules.arrays import Refused, apply_change
+
+DISKS = tuple(m.NewMember(f"d{n}", f"/dev/d{n}", 65536, 65536, n) for n in range(2))
+CREATE = m.CreateArray("r", "r", 1, 0, 0, 2, 65536, 2048, DISKS, True, 1)
+ERROR = m.FailMember("r", "d1", "write error", io_error=True)
+COMMAND = m.FailMember("r", "d1", "--fail")
+
+
+def after(*changes, seq=2):
+    state = apply_change(None, CREATE, others=(), runners=(m.Life("a", "1"),))
+    for change in changes:
+        state = apply_change(state, change, others=(), projected=m.Stamp(1, seq))
+    return state
+
+
+class Clocked:
+    def __init__(self, delay_ms=5000):
+        self.env = SimpleNamespace(now_ms=0, notify=lambda *args, **facts: None)
+        self.adder = ReAdder(self.env)
+        self.adder.delay_ms = delay_ms
+
+    def wait_s(self, state):
+        """Until the next attempt; None if there is none."""
+        for waited_s in range(4000):
+            if self.adder.next_attempt(state):
+                return waited_s
+            self.env.now_ms += 1000
+        return None
+
+
+def test_attempts_slow_down_to_one_a_minute():
+    clock, state = Clocked(), after(ERROR)
+    assert [clock.wait_s(state) for _ in range(6)] == [5, 10, 20, 40, 60, 60]
+
+
+def test_flapping_doubles_the_delay_until_a_quiet_hour():
+    clock = Clocked(600_000)
+    assert [clock.wait_s(after(ERROR, seq=n)) for n in range(5)] == [600, 1200, 2400, 3600, 3600]
+    clock.env.now_ms += 3_600_000
+    assert clock.wait_s(after(ERROR, seq=9)) == 600
+
+
+def test_one_attempt_if_the_bitmaps_cannot_help():
+    clock, state = Clocked(), after(replace(ERROR, rewritten=True))
+    assert [clock.wait_s(state), clock.wait_s(state)] == [5, None]
+
+
+def test_off_without_the_policy():
+    assert Clocked(None).wait_s(after(ERROR)) is None
+
+
+@pytest.mark.parametrize(
+    "changes", [(COMMAND,), (ERROR, COMMAND), (COMMAND, ERROR), (ERROR, m.RemoveMember("r", "d1"))]
+)
+def test_a_command_wins_even_over_a_queued_attempt(changes):
+    assert Clocked().wait_s(after(*changes)) is None
+    assert isinstance(after(*changes, m.ReAddMember("r", "d1", "", automatic=True)), Refused)
+    assert not after(*changes, m.ReAddMember("r", "d1", "/dev/d1")).member("d1").io_error

@@ -1,0 +1,61 @@
+"""The kernel driver's own flushes, on files; and the caches that --detail shows."""
+
+import asyncio
+import errno
+import os
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster.control.arrays import MemberInfo, MemberWord
+from mdcluster.md.kernel import flushes
+from mdcluster.md.kernel.state import Attached
+from mdcluster.requests import caches
+
+
+async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_path, monkeypatch):
+    members = {}
+    for name in ("hangs", "idle", "faulty", "good", "bad"):
+        (tmp_path / name).touch()
+        entry = SimpleNamespace(device=name, role=0)
+        counters = SimpleNamespace(sectors_written=0 if name == "idle" else 8)
+        path = str(tmp_path / name)
+        members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
+    array = SimpleNamespace(members=members, read_only=False, state=SimpleNamespace(uuid="r"))
+    flushed, reports, resume = [], asyncio.Queue(), threading.Event()
+
+    def fsync(fd):
+        flushed.append(name := os.path.basename(os.readlink(f"/proc/self/fd/{fd}")))
+        if name == "hangs":
+            resume.wait()
+        if name == "bad":
+            raise OSError(errno.EIO, "I/O error")
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    monkeypatch.setattr(flushes, "INTERVAL_S", 0.01)
+    monitor = flushes.FlushMonitor(lambda: [array], lambda *why: reports.put_nowait(why), 60_000)
+    monitor.start()
+    try:
+        async with asyncio.timeout(30):
+            while flushed.count("bad") < 3 or len(set(flushed)) < 3:
+                assert await reports.get() == ("r", "bad", "flush: I/O error")
+                members["bad"].dir.sectors_written += 8
+    finally:
+        monitor.stop()
+        resume.set()
+    assert sorted(name for name in flushed if name != "bad") == ["good", "hangs"]
+
+
+@pytest.mark.parametrize("name", ["sda", "sda/sda1"])
+@pytest.mark.parametrize(
+    ("cache", "fua", "ordering"),
+    [("write back", 1, "flush+fua"), ("write back", 0, "flush"), ("write through", 0, "drain")],
+)
+def test_ordering_follows_the_queue(tmp_path, monkeypatch, name, cache, fua, ordering):
+    for file, text in {"queue/write_cache": cache, "queue/fua": fua, "sda1/partition": 1}.items():
+        (tmp_path / "sda" / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "sda" / file).write_text(f"{text}\n")
+    monkeypatch.setattr(caches, "sysfs_dir", lambda path: tmp_path / path)
+    shown = caches._with_cache(MemberInfo(0, 0, MemberWord.IN_SYNC, path=name))
+    assert (shown.write_cache, shown.fua, shown.ordering) == (cache, bool(fua), ordering)
