@@ -150,7 +150,7 @@ def _head(array: ArrayDetail, word: str) -> Iterator[str]:
 
 def _counts(array: ArrayDetail) -> Iterator[str]:
     """As the kernel counts (md.c get_array_info): a rebuilding member is a working spare."""
-    states = [member.state for member in array.members]
+    states = [member.state for member in array.members if not member.snapshot]
     active, failed = states.count(MemberWord.IN_SYNC), states.count(MemberWord.FAULTY)
     working = len(states) - failed
     yield _row("Active Devices", active)
@@ -195,6 +195,7 @@ def _names(array: ArrayDetail) -> Iterator[str]:
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
+    yield from _snapshot(array)
     if check := array.last_check:
         verb = "repaired" if check.kind is SyncWord.REPAIR else "differ"
         found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""
@@ -205,6 +206,18 @@ def _names(array: ArrayDetail) -> Iterator[str]:
         text = f"{wait.subject}: {wait.reason} (for {duration(wait.since_ms)})"
         yield _row("Waiting", printable(text))
     yield ""
+
+
+def _snapshot(array: ArrayDetail) -> Iterator[str]:
+    if (snapshot := array.snapshot) is None:
+        return
+    if snapshot.uuid == array.uuid:
+        yield _row("Split From", printable(snapshot.array))
+    else:
+        where = f", assembled on {', '.join(snapshot.readers)}" if snapshot.readers else ""
+        yield _row("Snapshot", printable(f"{snapshot.name}, {_date(snapshot.created_s)}{where}"))
+    yield _row("Split Pause", f"{snapshot.pause_ms} ms" if snapshot.ready else "not confirmed yet")
+    yield _row("Rejoin Copies", "changed chunks" if snapshot.by_bitmap else "everything")
 
 
 def _table(array: ArrayDetail) -> Iterator[str]:
@@ -229,7 +242,7 @@ def _table(array: ArrayDetail) -> Iterator[str]:
 
 
 def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
-    state = _STATES[member.state]
+    state = " split" if member.snapshot else _STATES[member.state]
     if member.state is MemberWord.IN_SYNC:
         state += _set_name(array, member.role)
     was = f" (was {printable(member.former_path)})" if member.former_path else ""

@@ -80,6 +80,7 @@ class MemberInfo(NamedTuple):
     write_cache: str = ""  # these three only in the answer to `detail`; '': unknown
     fua: bool = False
     ordering: str = ""
+    snapshot: str = ""  # the snapshot that it holds; it counts as faulty meanwhile
 
 
 class SyncWord(StrEnum):
@@ -135,6 +136,20 @@ class CheckInfo(NamedTuple):
     mismatched_sectors: int
 
 
+class SnapshotInfo(NamedTuple):
+    """A member that was split off; also the reply to ``split``. See docs/json/detail.json."""
+
+    name: str
+    uuid: str
+    array: str
+    member: str
+    created_s: int
+    ready: bool
+    pause_ms: int
+    by_bitmap: bool
+    readers: tuple[str, ...]
+
+
 class ArrayDetail(NamedTuple):
     """All that ``--detail`` prints. size: used of each member; array: what users see.
 
@@ -171,6 +186,7 @@ class ArrayDetail(NamedTuple):
     stopped_here: bool = False  # by a stop or start on single nodes
     last_check: CheckInfo | None = None
     exclusive: bool = False  # runs only where it was activated: see `running`
+    snapshot: SnapshotInfo | None = None  # of this array, or the one that it is
 
 
 class MdstatArray(NamedTuple):

@@ -11,6 +11,7 @@ from typing import Final
 
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NewMember
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.creation import erase_problem
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Hold, Identity, Look, hold, look
@@ -111,6 +112,8 @@ def _taken(
         present = other.member(device) if device is not None else None
         if present is None:
             continue
+        if other.snapshot is not None and other.is_split(present.device):
+            return erase_problem(present.device, member.path, (other,))
         if other is state:
             how = (
                 "; --re-add it, or --remove it first" if present.state is MemberState.FAULTY else ""

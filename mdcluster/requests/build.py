@@ -489,7 +489,8 @@ def in_set(state: ArrayState, word: str) -> list[Member]:
 
 
 def _faulty(state: ArrayState) -> list[Member]:
-    return [m for m in state.members if m.state is MemberState.FAULTY]
+    faulty = (m for m in state.members if m.state is MemberState.FAULTY)
+    return [m for m in faulty if not state.is_split(m.device)]
 
 
 # --- nodes -------------------------------------------------------------------------------------

@@ -87,13 +87,27 @@ def differences(
     known = {m.device: m for m in before.members} if before else {}
     for member in after.members:
         old_word, new_word = _member(known.pop(member.device, None)), _member(member)
+        if before is not None and before.is_split(member.device):
+            old_word = "split off"
+        if after.is_split(member.device):
+            new_word = "split off"
         if old_word != new_word:
             yield f"{names.device(member.device)}: {old_word} -> {new_word}"
     for gone in known.values():
         yield f"{names.device(gone.device)}: {_member(gone)} -> not a member"
     yield from _array_differences(before, after, names)
+    if after.snapshot or (before and before.snapshot):
+        yield from _figure("snapshot", lambda state: _snapshot(state, names), before, after)
     if checkpoints:
         yield from _figure("in sync up to", _equal_up_to, before, after)
+
+
+def _snapshot(state: ArrayState, names: Names) -> str:
+    if (snapshot := state.snapshot) is None:
+        return "none"
+    readers = ", ".join(sorted(names.nodes.get(node, node) for node in snapshot.readers))
+    phase = f"assembled on {readers}" if readers else "ready" if snapshot.ready else "splitting"
+    return f"{snapshot.name} ({phase})"
 
 
 def _member(member: Member | None) -> str:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
-from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId
+from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId, Snapshot
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.devnames import kernel_names, plain_name
 from mdcluster.members.look import Look
@@ -54,6 +54,15 @@ def with_paths(
     return _UUID.sub(name, text)
 
 
+def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, Snapshot] | None:
+    """The snapshot of this name, path or UUID, with the array that it was split from."""
+    for state in arrays:
+        snapshot = state.snapshot
+        if snapshot and (snapshot.name == plain_name(text) or snapshot.uuid == str(uuid_in(text))):
+            return state, snapshot
+    return None
+
+
 def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     """The array of this name, path or UUID; or the only one whose superblocks call it so."""
     known = tuple(arrays)
@@ -64,6 +73,10 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
     for state in known:
         if text in kernel_names(state.name):
             return state
+    if found := find_snapshot(known, text):
+        cause = f"{name} is a read-only snapshot of {found[0].name}"
+        hint = "it takes only --assemble, --stop, --detail, --rejoin and --forget"
+        raise RequestError(Reason(Code.INVALID, cause, hint))
     so_called = [state for state in known if name in set_names(state.set_name)]
     if len(so_called) == 1:
         return so_called[0]

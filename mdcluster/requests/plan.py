@@ -141,6 +141,8 @@ def _first(change: Change, outlook: Outlook, names: Names) -> Iterator[NodePlan]
         steps = ("stops the array, or refuses if it is in use there",)
     elif outlook.need == Kind.READONLY:
         steps = ("stops accepting writes, or refuses if the array is in use there",)
+    elif outlook.need == Kind.SPLIT:
+        steps = ("must answer, with no write stuck on a member",)
     elif outlook.need == Kind.ERASE:
         steps = (f"erases the superblock and cluster metadata on {told}",)
     elif outlook.need == Kind.OPEN and isinstance(change, ForgetArray):
@@ -189,7 +191,9 @@ def _step(step: md.Step, names: Names) -> str:
             return f"assemble and run {state.name} from {len(paths)} member(s), {slot}"
         case md.Stop():
             return "stop (done while preparing)"
-        case md.Fail(_, device):
+        case md.Fail(_, device, split):
+            if split:
+                return f"suspend writes, stop using {names.device(device)}"
             return f"set {names.device(device)} faulty, keep its failed writes blocked"
         case md.Remove(_, device):
             return f"remove {names.device(device)}"

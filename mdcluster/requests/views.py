@@ -21,6 +21,7 @@ from mdcluster.control.arrays import (
     MdstatData,
     MemberInfo,
     MemberWord,
+    SnapshotInfo,
     Started,
     SyncInfo,
     SyncState,
@@ -57,6 +58,7 @@ from mdcluster.core.rules.geometry import (
     needs_sync,
     shown_array_sectors,
 )
+from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
 from mdcluster.devnames import kernel_names
@@ -337,8 +339,40 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         readonly=state.readonly,
         paused_s=state.paused_s,
         last_check=_last_check(state),
+        snapshot=snapshot_info(view, state),
         exclusive=state.exclusive,
         nbd_uri=_nbd_uri(state, here.statuses.get(state.uuid)),
+    )
+
+
+def snapshot_info(view: NodeView, state: ArrayState) -> SnapshotInfo | None:
+    if (snapshot := state.snapshot) is None:
+        return None
+    names = names_of(view)
+    return SnapshotInfo(
+        name=snapshot.name,
+        uuid=snapshot.uuid,
+        array=state.name,
+        member=snapshot.device,
+        created_s=snapshot.created_s,
+        ready=snapshot.ready,
+        pause_ms=snapshot.pause_ms,
+        by_bitmap=any(m.by_bitmap for m in state.members if state.is_split(m.device)),
+        readers=tuple(sorted(names.get(node, node) for node in snapshot.readers)),
+    )
+
+
+def snapshot_detail(view: NodeView, here: Here, state: ArrayState) -> ArrayDetail:
+    """The snapshot of this array, as a read-only array of its own."""
+    array, info = snapshot_array(state), snapshot_info(view, state)
+    assert info is not None
+    return detail(view, here, array, Speeds())._replace(
+        state=ArrayWord.CLEAN if info.readers else ArrayWord.INACTIVE,
+        events=array.members[0].left_at.events,
+        running=info.readers,
+        readonly=True,
+        stopped_here=array.uuid not in here.statuses,
+        snapshot=info,
     )
 
 
@@ -400,10 +434,14 @@ def members(state: ArrayState, here: Here) -> tuple[MemberInfo, ...]:
         role = member.role if member.role >= 0 else state.raid_disks
         return (role, member.replacement, member.number)
 
-    return tuple(_member(member, here) for member in sorted(state.members, key=place))
+    split = {state.snapshot.device: state.snapshot.name} if state.snapshot else {}
+    return tuple(
+        _member(member, here, split.get(member.device, ""))
+        for member in sorted(state.members, key=place)
+    )
 
 
-def _member(member: Member, here: Here) -> MemberInfo:
+def _member(member: Member, here: Here, snapshot: str) -> MemberInfo:
     major, minor = here.numbers.get(member.device, (0, 0))
     return MemberInfo(
         number=member.number,
@@ -415,6 +453,7 @@ def _member(member: Member, here: Here) -> MemberInfo:
         major=major,
         minor=minor,
         replacement=member.replacement,
+        snapshot=snapshot,
     )
 
 

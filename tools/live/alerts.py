@@ -229,6 +229,8 @@ def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
     new = {member.uuid: member for member in after.members}
     for uuid, member in old.items():
         now = new.get(uuid)
+        if now is not None and now.snapshot:
+            continue
         if member.state is MemberWord.IN_SYNC and (now is None or now.state is not member.state):
             yield Alert("Fail", device, _shown(now or member, member))
         elif member.state in _SPARE and now is not None and now.state is MemberWord.FAULTY:
