@@ -73,6 +73,7 @@ from mdcluster.runtime.history import History
 from mdcluster.runtime.latency import TimedJournal
 from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.snapshots import LocalSnapshots, inherit_arrays
 from mdcluster.runtime.store import StartRecord, Store
 from mdcluster.version import VERSION
 from mdcluster.witness.service import Witnesses
@@ -225,7 +226,7 @@ class Service:
         entries = [record.entry for record in store.memory.entries.values()]
         self._refuse_copy(me.node, entries)
         known = [e.state for e in entries if isinstance(e.state, ArrayState)]
-        inherited = await driver.inherit(known)
+        inherited = await inherit_arrays(driver, known)
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
         if self._settings.policy.auto_re_add:
@@ -451,6 +452,7 @@ class Service:
             history=history.after,
             shown=mdstat.show,
             with_mesh=peers.with_mesh,
+            snapshots=LocalSnapshots(driver, members, view),
             version=VERSION,
         )
         handler = Handler(

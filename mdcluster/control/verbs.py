@@ -55,6 +55,8 @@ class Verb(StrEnum):
     READD = "readd"
     ATTACH = "attach"
     REPLACE = "replace"
+    SPLIT = "split"
+    REJOIN = "rejoin"
     ERASE = "erase"
     TRANSFER = "transfer"
     FENCE_ACK = "fence_ack"
@@ -168,6 +170,7 @@ class StopArgs(NamedTuple):
     proposal: str
     array: str
     scope: Scope | None = None
+    force: bool = False  # to forget a snapshot: as in RejoinArgs
 
 
 class ActivateArgs(NamedTuple):
@@ -268,6 +271,24 @@ class Managed(NamedTuple):
     done: tuple[MemberStep, ...] = ()
 
 
+class SplitArgs(NamedTuple):
+    """device: by default the last role. force: although no redundancy is left."""
+
+    proposal: str
+    array: str
+    name: str
+    device: str = ""
+    force: bool = False
+
+
+class RejoinArgs(NamedTuple):
+    """array: the snapshot. force: although a disconnected node has it assembled."""
+
+    proposal: str
+    array: str
+    force: bool = False
+
+
 class EraseArgs(NamedTuple):
     """Of a device that no array of the cluster has: its superblocks go, and what the cluster left.
 
@@ -314,6 +335,8 @@ ChangeArgs = (
     | MemberArgs
     | ReplaceArgs
     | ManageArgs
+    | SplitArgs
+    | RejoinArgs
     | EraseArgs
     | NodeArgs
     | ContinueArgs
@@ -354,6 +377,8 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.ATTACH: MemberArgs,
     Verb.REPLACE: ReplaceArgs,
     Verb.MANAGE: ManageArgs,
+    Verb.SPLIT: SplitArgs,
+    Verb.REJOIN: RejoinArgs,
     Verb.ERASE: EraseArgs,
     Verb.TRANSFER: NodeArgs,
     Verb.FENCE_ACK: NodeArgs,

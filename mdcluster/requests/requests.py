@@ -19,9 +19,11 @@ from mdcluster.control.verbs import (
     MemberArgs,
     MemberStep,
     NodeArgs,
+    RejoinArgs,
     ReleaseArgs,
     ReplaceArgs,
     Scope,
+    SplitArgs,
     StillArgs,
     StopArgs,
     Verb,
@@ -38,7 +40,7 @@ from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.look import Look
-from mdcluster.requests import build
+from mdcluster.requests import build, snapshots
 from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
@@ -84,11 +86,21 @@ class Requests:
         self._view = view
         self._now_s = now_s
 
-    async def wishes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:  # noqa: PLR0912
+    async def wishes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:
         """The changes to propose, in order; none if there is nothing to do.
 
         RequestError if the verb cannot be meant so; also for verbs that propose nothing.
         """
+        if isinstance(args, SplitArgs):
+            looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
+            return (snapshots.split(args, self._view(), looks, self._known, self._now_s()),)
+        if isinstance(args, RejoinArgs):
+            await self._devices.present()  # nothing else looks for a member that is split off
+        if wish := snapshots.wish_for(verb, args, self._view(), self._known):
+            return (wish,)
+        return await self._of_arrays_and_nodes(verb, args)
+
+    async def _of_arrays_and_nodes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:  # noqa: PLR0912
         if isinstance(args, CreateArgs):
             looks = await self._devices.look(build.devices_named(args))
             made = create_over(args, looks, states_of(self._view()), self._now_s())

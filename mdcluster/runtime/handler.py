@@ -60,7 +60,7 @@ from mdcluster.requests import RequestError, Requests, Wish, plan, views
 from mdcluster.requests.build import KEYWORDS
 from mdcluster.requests.caches import with_caches
 from mdcluster.requests.differences import Names
-from mdcluster.requests.names import find_array, find_nodes, shown, with_paths
+from mdcluster.requests.names import find_array, find_nodes, find_snapshot, shown, with_paths
 from mdcluster.requests.scope import is_stopped_here
 from mdcluster.requests.speed import Speeds
 from mdcluster.requests.survivor import Survivor
@@ -68,6 +68,7 @@ from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
 from mdcluster.runtime.inquiry import merged
 from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.snapshots import LocalSnapshots
 
 KEPT_MAX: Final = 256
 """Wishes of proposals that are remembered, for retries."""
@@ -98,6 +99,7 @@ class Surroundings:
     shown: Callable[[], Awaitable[None]]
     version: str = ""
     with_mesh: Callable[[ClusterStatus], ClusterStatus] = lambda status: status
+    snapshots: LocalSnapshots | None = None
 
 
 class Handler:
@@ -210,6 +212,10 @@ class Handler:
         return found._replace(waiting=self._waits.dated(told, boottime_ms()))
 
     async def _about_array(self, verb: Verb, args: ArrayArgs, sink: ReplySink) -> None:
+        split = find_snapshot(views.states_of(self._brief()), args.array)
+        if split and verb is Verb.DETAIL:
+            sink.done("", views.snapshot_detail(self._brief(), self._here(), split[0]))
+            return
         state = self._array(args.array)
         if verb is Verb.WAIT:
             await self._wait(state, sink)
@@ -288,6 +294,8 @@ class Handler:
         """Note since when things are as they are; speeds are of what was seen. One look for all
         that happens together: with many arrays it costs milliseconds, which the core needs."""
         self._looks = False
+        if self._around.snapshots:
+            self._around.snapshots.tend()
         began_s = time.thread_time()
         view = self._view()
         self._waiting(view)
@@ -430,7 +438,8 @@ class Handler:
             await self._until_told(proposal, sink)
         retried = proposal in self._kept
         if not retried and self._is_settled(proposal):  # asked before this daemon started
-            sink.done("already done", self._outcome(args))
+            data = await self._of_snapshot(verb, args, proposal)
+            sink.done("already done", data or self._outcome(args))
             return
         if not retried and self._runtime.persist_problem:
             # Nothing this node is asked for could be told from it before it can write again.
@@ -440,6 +449,8 @@ class Handler:
         if len(wishes) > 1 and not retried:
             await self._all_possible(proposal, wishes, sink)
         stopped = {s.uuid for s in views.states_of(self._brief()) if self._stopped_here(s)}
+        if self._around.snapshots:
+            await self._around.snapshots.before(verb, args)
         # A client that goes leaves nothing half done: what was begun goes on.
         each = asyncio.create_task(self._each(proposal, wishes, sink))
         self._going_on.add(each)
@@ -449,8 +460,13 @@ class Handler:
             raise RequestError(answer.text)
         for wish in wishes[-1:] if verb is Verb.GROW else wishes:  # its last step has the result
             await self._follow_up(wish, stopped)
+        data = await self._of_snapshot(verb, args, proposal)
         await self._around.shown()
-        sink.done(answer.text if answer is not None else "", self._outcome(args, wishes))
+        sink.done(answer.text if answer is not None else "", data or self._outcome(args, wishes))
+
+    async def _of_snapshot(self, verb: Verb, args: Args, proposal: str) -> Any:
+        snapshots = self._around.snapshots
+        return snapshots and await snapshots.after(verb, args, lambda: self._is_settled(proposal))
 
     async def _follow_up(self, wish: Wish, was_stopped: set[ArrayId]) -> None:
         """Wait for the second commit: this node joins the array, or a new bitmap is trusted."""

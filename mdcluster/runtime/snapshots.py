@@ -1,0 +1,162 @@
+"""Assembles and stops snapshots on this node.
+
+A snapshot runs here only while the committed state lists this node as a reader, which is what
+keeps `--rejoin` from overwriting it: it starts after that commit, and stops before the next.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from mdcluster.control.arrays import SnapshotInfo, Started
+from mdcluster.control.verbs import Args, SplitArgs, Verb
+from mdcluster.core.model import ArrayId, ArrayState, Claim, Snapshot
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.snapshots import snapshot_array
+from mdcluster.core.view import NodeView
+from mdcluster.md.driver import ArrayBusyError, MdDriver
+from mdcluster.md.plan import Start, carry_out
+from mdcluster.members import Members
+from mdcluster.requests import RequestError, views
+from mdcluster.requests.names import find_snapshot
+from mdcluster.requests.snapshots import named
+from mdcluster.runtime.standing import FORESEEN
+
+log = logging.getLogger(__name__)
+
+WAIT_S: Final = 20.0
+"""For what follows a commit; below the time for which a client accepts silence."""
+POLL_S: Final = 0.05
+
+
+async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple[ArrayId, ...]:
+    """`MdDriver.inherit` with the snapshots, which the core must not take for arrays."""
+    snapshots = {s.snapshot.uuid: snapshot_array(s) for s in known if s.snapshot}
+    found = await driver.inherit([*known, *snapshots.values()])
+    return tuple(array for array in found if array not in snapshots)
+
+
+class LocalSnapshots:
+    """The local steps before and after the commit of a request."""
+
+    def __init__(self, driver: MdDriver, members: Members, view: Callable[[], NodeView]) -> None:
+        self._driver = driver
+        self._members = members
+        self._view = view
+        known = {state.snapshot.uuid for state in members.arrays() if state.snapshot}
+        self._running = known & set(driver.arrays())
+        self._lock = asyncio.Lock()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def before(self, verb: Verb, args: Args) -> None:
+        """Raises if the request cannot be carried out here; nothing is committed then."""
+        if (found := named(args, self._view())) is None:
+            return
+        state, snapshot = found
+        if verb is Verb.ASSEMBLE:
+            await self._path(snapshot_array(state))
+        elif verb is Verb.STOP:
+            async with self._lock:
+                await self._stop(snapshot.uuid)
+
+    async def after(
+        self, verb: Verb, args: Args, applied: Callable[[], bool]
+    ) -> SnapshotInfo | Started | None:
+        """The reply's data. applied: whether the request's commit has reached this node."""
+        if isinstance(args, SplitArgs):
+            return await self._until_ready(args, applied)
+        if named(args, self._view()) is None:
+            return None
+        await _until(applied, "the change is committed, but has not reached this node")
+        if verb is not Verb.ASSEMBLE:
+            return None
+        found = named(args, self._view())
+        if found is None or found[1].uuid not in self._listed():
+            raise RequestError(Reason(Code.CONFLICT, "the snapshot was stopped meanwhile"))
+        return await asyncio.shield(self._start(*found))
+
+    def tend(self) -> None:
+        """Cut off a snapshot that was ended by force while this node was away."""
+        for array in self._running - self._listed() if self._running else ():
+            log.warning("snapshot %s has ended: stopping it; discard what was read from it", array)
+            self._running.discard(array)
+            task = asyncio.create_task(self._cut_off(array))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def _listed(self) -> set[ArrayId]:
+        view = self._view()
+        snapshots = (state.snapshot for state in views.states_of(view))
+        return {one.uuid for one in snapshots if one and view.me.node in one.readers}
+
+    async def _until_ready(self, args: SplitArgs, applied: Callable[[], bool]) -> SnapshotInfo:
+        def current() -> SnapshotInfo | None:
+            view = self._view()
+            found = find_snapshot(views.states_of(view), args.name)
+            return views.snapshot_info(view, found[0]) if found else None
+
+        def decided() -> bool:
+            return info.ready if (info := current()) else applied()
+
+        await _until(decided, f"{args.name} is split off, but not every node has confirmed it yet")
+        if info := current():
+            return info
+        cause = f"the member failed during the split, so there is no snapshot {args.name}"
+        raise RequestError(Reason(Code.FAILED, cause, "--re-add it and split again"))
+
+    async def _path(self, array: ArrayState) -> str:
+        """Of the member itself: not of a clone, and not of an older copy."""
+        (member,) = array.members
+        proved = await self._members.prepare((Claim(member.device, "", b""),))
+        why = proved.problem or next((why for _, why in proved.missing), "")
+        if not why and proved.found[0][1] < member.left_at:
+            why = "the device found here is an older copy"
+        if why:
+            cause = f"cannot assemble snapshot {array.name} from member {member.device}: {why}"
+            raise RequestError(Reason(Code.NOT_FOUND, cause, "make the disk visible to this node"))
+        return self._members.paths[member.device]
+
+    async def _start(self, state: ArrayState, snapshot: Snapshot) -> Started:
+        driver, array = self._driver, snapshot_array(state)
+
+        def detached() -> bool:
+            members = driver.status(state.uuid).members if state.uuid in driver.arrays() else ()
+            return all(member.device != snapshot.device for member in members)
+
+        async with self._lock:
+            if array.uuid not in self._running:
+                await _until(detached, f"{state.name} has not detached the member on this node yet")
+                paths = ((snapshot.device, await self._path(array)),)
+                try:
+                    await carry_out(driver, (Start(array, paths, -1, read_only=True),))
+                except FORESEEN as error:
+                    hint = f"try again, or cancel with mdcadm --stop {array.name}"
+                    raise RequestError(Reason(Code.FAILED, str(error), hint)) from None
+                self._running.add(array.uuid)
+            view = self._view()
+            self.tend()
+            started = views.started(view, array, driver.status(array.uuid))
+            return started._replace(running=(view.name,))
+
+    async def _stop(self, array: ArrayId) -> None:
+        if array in self._driver.arrays():
+            try:
+                await self._driver.stop(array)
+            except ArrayBusyError as error:
+                raise RequestError(Reason(Code.BUSY, str(error), "close it first")) from None
+        self._running.discard(array)
+
+    async def _cut_off(self, array: ArrayId) -> None:
+        try:
+            await self._driver.stop(array, force=True)
+        except FORESEEN as error:
+            log.error("cannot stop snapshot %s: %s", array, error)
+
+
+async def _until(reached: Callable[[], bool], otherwise: str) -> None:
+    for _ in range(round(WAIT_S / POLL_S)):
+        if reached():
+            return
+        await asyncio.sleep(POLL_S)
+    raise RequestError(Reason(Code.OUTCOME_UNKNOWN, otherwise, "see mdcadm --why"))
