@@ -26,6 +26,7 @@ _STREAMS = {
     "monitor": "live.monitor",
     "watch": "live.watch",
     "wait-ready": "readiness",
+    "serve": "serve.command",
 }
 """Actions that outlast a connection to the daemon, and their modules."""
 

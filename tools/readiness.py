@@ -71,7 +71,7 @@ def local_device(array: ArrayDetail) -> str:
         with suppress(OSError):
             ours = (md / "metadata_version").read_text() == "external:mdcluster\n"
             active = (md / "array_state").read_text() not in ("clear\n", "inactive\n")
-            if ours and active and os.path.exists(link_of(array.name)):
+            if ours and active:
                 return f"/dev/{name}"
     return ""
 
@@ -110,4 +110,6 @@ def _obstacle(name: str, status: ClusterStatus, client: Client) -> Waiting | Non
         return Waiting(array.name, "this node has no I/O lease", cause=Cause.LEASE)
     if array.stopped_here or not local_device(array):
         return Waiting(array.name, "is not running on this node", cause=Cause.RUNNER)
+    if not array.nbd_uri and not os.path.exists(link := link_of(array.name)):
+        return Waiting(array.name, f"{link} does not exist yet", cause=Cause.RUNNER)
     return next((wait for wait in array.waiting if wait.cause in _BLOCKING), None)

@@ -35,6 +35,7 @@ ON_ARRAYS: Final = {
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     "wait-ready",
     *("exclusive", "shared", "activate", "deactivate"),
+    "serve",
     *SCOPED_ACTIONS,
 }
 """Those on arrays; the others are on either, or on something else."""
@@ -130,12 +131,14 @@ def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
         ("test", ("detail", "cluster")),
         ("older-than", ("scheduled-check",)),
-        ("config", ("check-timing", "test-fencing", "examine", "detail")),
+        ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
         ("metadata", _ON_DEVICES),
         ("name", ("adopt", "update-subarray")),
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready",)),
         ("migrate", ("activate",)),
+        ("listen", ("serve",)),
+        ("tls-creds", ("serve",)),
         ("kinds", ("events",)),
         ("scan", _SCANNING),
     ):

@@ -42,6 +42,9 @@ complete -c mdcadm -l migrate -d 'with --activate - as a second node, for a live
 complete -c mdcadm -l deactivate -d 'stop an exclusive array on this node'
 complete -c mdcadm -l pause -d 'suspend resync, recovery and spare activation'
 complete -c mdcadm -l resume -d 'undo --pause - allow resync, recovery and spare activation'
+complete -c mdcadm -l serve -d 'export an exclusive array over NBD, until stopped'
+complete -c mdcadm -l listen -d 'address for --serve, required; the default port is 10809' -r
+complete -c mdcadm -l tls-creds -d 'make --serve require TLS and authenticate clients' -r
 complete -c mdcadm -l scheduled-check -d 'on the writer, check the arrays that are due, one at a time'
 complete -c mdcadm -l older-than -d 'a check is due after this many days (default 25)' -r
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r

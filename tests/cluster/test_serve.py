@@ -1,0 +1,206 @@
+"""mdcadm --serve with real daemons, qemu-nbd and clients, on loopback."""
+
+import json
+import os
+import select
+import socket
+import struct
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from mdcluster.gate import boottime_ms
+from mdcluster.tools.mdcadm import main
+from mdcluster.tools.serve.relay import Relay
+from tests.cluster.harness import free_ports
+from tests.cluster.proof import ProofCluster
+from tests.unit.tools import schemas
+
+pytestmark = pytest.mark.cluster
+LIMIT_S = 60
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProofCluster(tmp_path_factory.mktemp("s"), default_timings=True) as made:
+        for daemon in made.daemons.values():
+            daemon.start()
+        made.writer(LIMIT_S)
+        for name in ("r", "late", "shared"):
+            made.create(name, [made.image(f"{name}{leg}", 13) for leg in range(2)])
+            made.until_in_sync(name)
+        for name in ("r", "late"):
+            for verb in ("--exclusive", "--deactivate"):
+                assert main([verb, name, f"--socket={made['a'].socket}"]) == 0
+        yield made
+
+
+def words_for(daemon):
+    return ["--serve", f"--socket={daemon.socket}", f"--config={daemon.config}", "--json"]
+
+
+class Server:
+    def __init__(self, daemon, *words):
+        (self.port,) = free_ports(1)
+        self.uri = f"nbd://127.0.0.1:{self.port}/{words[0]}"
+        line = [*words_for(daemon), *words, f"--listen=127.0.0.1:{self.port}"]
+        self.process = subprocess.Popen(
+            [sys.executable, "-m", "mdcluster.tools.mdcadm", *line],
+            stdout=subprocess.PIPE,
+            bufsize=0,
+        )
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.process.terminate()
+        assert self.process.wait(LIMIT_S) == 0
+
+    def until(self, *states):
+        for state in states:
+            line = {}
+            while line.get("state") != state:
+                assert select.select([self.process.stdout], [], [], LIMIT_S)[0], (state, line)
+                line = json.loads(self.process.stdout.readline())
+                schemas.check("serve", line)
+
+    @contextmanager
+    def connection(self):
+        """By hand, because these tests leave a request unanswered."""
+        with socket.create_connection(("127.0.0.1", self.port), LIMIT_S) as client:
+            with client.makefile("rb") as replies:
+                assert replies.read(18).startswith(b"NBDMAGIC")
+                client.sendall(struct.pack(">I8sII", 3, b"IHAVEOPT", 1, 1) + b"r")
+                assert len(replies.read(10)) == 10
+            yield client
+
+
+def send_write(client, byte):
+    client.sendall(struct.pack(">IHHQQI", 0x25609513, 0, 1, 0, 0, 4096) + bytes([byte]) * 4096)
+
+
+def succeeds(*words):
+    return subprocess.run(words, timeout=LIMIT_S, check=False).returncode == 0
+
+
+def qemu_io(server, command):
+    return succeeds("qemu-io", "-f", "raw", "-c", command, server.uri)
+
+
+def test_wrong_requests_and_the_dry_run_change_nothing(cluster, capsys, tmp_path, monkeypatch):
+    listen = f"--listen=127.0.0.1:{free_ports(1)[0]}"
+    before = cluster.detail("r").events
+    start = [*words_for(cluster["a"]), "--dry-run"]
+    for words, code, text in (
+        (["r"], 2, "no default address"),
+        (["r", "--listen=:10809"], 2, "one address of this host"),
+        (["r", "shared", listen], 2, "one array"),
+        (["typo", listen], 1, "typo"),
+        (["shared", listen], 1, "--exclusive shared"),
+        (["r", f"--listen=127.0.0.1:{cluster['a'].port}"], 1, "already in use"),
+        (["r", listen, "--tls-creds="], 2, "tls-creds"),
+        (["r", listen, f"--tls-creds={tmp_path}"], 1, "ca-cert.pem"),
+    ):
+        assert main([*start, *words]) == code
+        assert text in capsys.readouterr().err
+    assert main([*start, "r", listen]) == 0
+    schemas.check("serve", json.loads(capsys.readouterr().out))
+    assert cluster.detail("r").events == before
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert main([*start, "r", listen]) == 1
+    assert "qemu-utils" in capsys.readouterr().err
+
+
+def make_key(folder):
+    (folder / "keys.psk").write_text(f"qemu:{os.urandom(32).hex()}\n")
+    return "tls-creds-psk"
+
+
+def make_certificates(folder):
+    signed = (
+        "-CA ca-cert.pem -CAkey ca-key.pem -addext basicConstraints=CA:FALSE "
+        "-addext subjectAltName=IP:127.0.0.1"
+    )
+    for name, more in (("ca", ""), ("server", signed), ("client", signed)):
+        line = (
+            f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} "
+            f"-keyout {name}-key.pem -out {name}-cert.pem {more}"
+        )
+        subprocess.run(line.split(), cwd=folder, check=True, capture_output=True)
+    return "tls-creds-x509"
+
+
+@pytest.mark.parametrize("make", [make_key, make_certificates])
+def test_tls_admits_only_clients_with_credentials(cluster, tmp_path, make):
+    kind = make(tmp_path)
+    other = tmp_path / "other"
+    other.mkdir()
+    make_key(other)
+    (other / "ca-cert.pem").symlink_to(tmp_path / "ca-cert.pem")
+
+    def works(folder):
+        server.until("listening")
+        return succeeds(
+            *("qemu-io", "--object", f"{kind},id=tls,endpoint=client,dir={folder}", "--image-opts"),
+            f"driver=nbd,host=127.0.0.1,port={server.port},export=r,tls-creds=tls",
+            *("-c", "write -P 7 0 4M", "-c", "read -P 7 0 4M"),
+        )
+
+    with Server(cluster["b"], "r", f"--tls-creds={tmp_path}") as server:
+        assert not works(other)
+        assert works(tmp_path)
+        server.until("listening")
+        assert not qemu_io(server, "read 0 4k")
+    assert cluster.detail("r").running == ()
+
+
+def test_a_missing_member_delays_a_client_but_does_not_lock_it_out(cluster):
+    (cluster.images / "late1").unlink()
+    with Server(cluster["a"], "late") as server:
+        server.until("listening")
+        assert not qemu_io(server, "read 0 4k")
+        image = f"driver=nbd,host=127.0.0.1,port={server.port},export=late,open-timeout={LIMIT_S}"
+        assert succeeds("qemu-io", "--image-opts", image, "-c", "write 0 4k")
+
+
+@pytest.mark.parametrize("fault", ["freeze", "kill"])
+def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault, capsys):
+    writer = cluster.writer(LIMIT_S)
+    victim = next(daemon for daemon in cluster.living if daemon is not writer)
+    with Server(victim, "r") as first, Server(writer, "r") as second:
+        first.until("listening")
+        assert main([*words_for(victim), "r", f"--listen=127.0.0.1:{first.port}"]) == 1
+        assert "already served" in capsys.readouterr().err
+        with first.connection() as client:
+            second.until("standby")
+            getattr(victim, fault)()
+            send_write(client, 1)
+            assert client.recv(16) == b"", "neither a success nor an error"
+        first.until("standby")
+        assert not qemu_io(first, "read 0 4k")
+        if fault == "freeze":
+            assert not qemu_io(second, "read 0 4k"), "the first node is not fenced"
+            victim.thaw()
+        else:
+            victim.start()
+        second.until("listening")
+        assert qemu_io(second, "write -P 2 0 4k")
+        cluster.until(lambda: qemu_io(first, "read -P 2 0 4k"), "the first node serves", LIMIT_S)
+
+
+def test_the_relay_passes_nothing_without_a_lease():
+    (client, front), (back, server) = socket.socketpair(), socket.socketpair()
+    with client, front, back, server:
+        relay = Relay(front, back)
+        client.sendall(b"request")
+        server.sendall(b"reply")
+        assert not select.select([client, server], [], [], 0.2)[0]
+        relay.lease_until_ms = boottime_ms() + LIMIT_S * 1000
+        assert (server.recv(99), client.recv(99)) == (b"request", b"reply")
+        relay.lease_until_ms = boottime_ms()
+        client.sendall(b"late")
+        relay.close()
+        assert server.recv(99) == b""

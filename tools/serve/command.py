@@ -1,0 +1,128 @@
+"""The command line of --serve: checks before the start, the dry run, and reports."""
+
+import fcntl
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from mdcluster.config.address import Address, AddressError, parse_address
+from mdcluster.config.settings import SETTINGS_FILE, load_settings
+from mdcluster.control.arrays import ArrayDetail
+from mdcluster.control.client import Client
+from mdcluster.control.protocol import KEEPALIVE_S
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.daemon.sdnotify import SystemdNotifier
+from mdcluster.errors import MdclusterError
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output, one_line
+from mdcluster.tools.serve import qemu
+from mdcluster.tools.serve.export import Export, check_servable
+from mdcluster.tools.serve.relay import listen
+
+NBD_PORT = 10809
+
+
+class Reporter:
+    """Prints each change of state, and shows it in systemctl status."""
+
+    def __init__(self, array: str, uri: str, output: Output, *, as_json: bool) -> None:
+        self._array, self._uri = array, uri
+        self._output, self._as_json = output, as_json
+        self._notifier = SystemdNotifier()
+        self._last = ""
+
+    def __call__(self, state: str, text: str) -> None:
+        line = one_line(f"{self._uri}: {state}: {text}")
+        if line == self._last:
+            return
+        self._last = line
+        self._notifier.tell(f"STATUS={line}")
+        if self._as_json:
+            self._output.print_json_line(
+                {"array": self._array, "uri": self._uri, "state": state, "text": text}
+            )
+        else:
+            self._output.say(line)
+
+
+def run(command: Command, path: str, output: Output) -> int:
+    """Runs until SIGTERM, SIGINT or SIGHUP."""
+    if len(command.names) != 1:
+        raise UsageError("--serve takes one array; run it once for each, with different ports")
+    address = _address(command.given.get("listen", ""))
+    tls = _tls(command)
+    config = command.given.get("config", SETTINGS_FILE)
+    wait_ms = load_settings(config, required=command.has("config")).policy.degraded_wait_ms
+    with Client(path, silence_s=KEEPALIVE_S + 2, patience_s=0) as daemon:
+        array = daemon.ask(Verb.DETAIL, ArrayArgs(command.names[0]), ArrayDetail)
+        check_servable(array, daemon.ask(Verb.STATUS, NoArgs(), ClusterStatus))
+        uri = f"{'nbds' if tls else 'nbd'}://{Address(address.host)}:{address.port}/{array.name}"
+        report = Reporter(array.name, uri, output, as_json=command.has("json"))
+        try:
+            with _lock(Path(path).parent, array):
+                listen(address).close()
+                qemu.check(tls)
+                if not tls:
+                    output.say(f"without --tls-creds, anyone who reaches {uri} can use the array")
+                if command.has("dry-run"):
+                    report("dry_run", "would serve the array here; nothing was changed")
+                    return 0
+                for number in (signal.SIGTERM, signal.SIGHUP):
+                    if signal.getsignal(number) is not signal.SIG_IGN:
+                        signal.signal(number, signal.default_int_handler)
+                with suppress(KeyboardInterrupt):
+                    Export(
+                        array.uuid,
+                        daemon,
+                        address,
+                        tls=tls,
+                        degraded_wait_ms=wait_ms,
+                        report=report,
+                    ).run()
+        except OSError as error:
+            hint = "run this as root, with an address of this host and a free port"
+            raise MdclusterError(f"cannot serve {uri}: {error}; {hint}") from None
+    return 0
+
+
+def _address(text: str) -> Address:
+    hint = "give one address of this host, as in --listen=192.0.2.1:10809"
+    if not text:
+        raise UsageError(f"--serve has no default address; {hint}")
+    try:
+        address = parse_address(text)
+    except AddressError as error:
+        raise UsageError(f"--listen: {error}; {hint}") from None
+    return address if ":" in text.rpartition("]")[2] else Address(address.host, NBD_PORT)
+
+
+def _tls(command: Command) -> list[str]:
+    if not command.has("tls-creds"):
+        return []
+    directory = command.given["tls-creds"]
+    if not os.path.isdir(directory):
+        raise UsageError(
+            f"--tls-creds: {directory!r} is not a directory; give the one that has keys.psk, or "
+            "ca-cert.pem, server-cert.pem and server-key.pem"
+        )
+    return qemu.tls_options(directory)
+
+
+@contextmanager
+def _lock(run_dir: Path, array: ArrayDetail) -> Iterator[None]:
+    """Two servers on one node would share an activation."""
+    fd = os.open(run_dir / f"serve-{array.uuid}.lock", os.O_RDONLY | os.O_CREAT, 0o600)
+    try:
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise MdclusterError(
+                f"{array.name} is already served on this node; stop that server first"
+            ) from None
+        yield
+    finally:
+        os.close(fd)

@@ -1,0 +1,175 @@
+"""One node's part in an export: the exclusive array follows the client's connection.
+
+md can suspend a write for any time, so no client timeout makes a retry on another node safe: the
+first attempt could land on newer data. Therefore the array is activated for each connection and
+deactivated after it. Deactivation fails while a write is pending, and no other node can activate
+the array until then, or until this node is fenced.
+"""
+
+import select
+import socket
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+
+from mdcluster.config.address import Address
+from mdcluster.control.arrays import ArrayDetail
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError
+from mdcluster.control.protocol import Reply
+from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.control.verbs import ActivateArgs, ArrayArgs, ExclusiveArgs, NoArgs, Verb
+from mdcluster.errors import MdclusterError
+from mdcluster.gate import boottime_ms
+from mdcluster.tools.actions import proposal
+from mdcluster.tools.readiness import local_device
+from mdcluster.tools.serve import qemu
+from mdcluster.tools.serve.relay import Relay, listen
+
+POLL_S = 0.5
+RENEW_MIN_S = 0.1
+RETRY_S = 1.5
+"""Longer than QEMU's first reconnect delay, so that the client tries its next address."""
+PAUSE_MAX_MS = 5000
+"""A connection is kept this long without a lease, which covers an election."""
+
+
+def check_servable(array: ArrayDetail, status: ClusterStatus) -> None:
+    if status.role is NodeRole.SPECTATOR:
+        raise MdclusterError(f"cannot serve {array.name} on a spectator; use another node")
+    if not array.exclusive:
+        raise MdclusterError(
+            f"cannot serve {array.name}: it is not exclusive, so a delayed write on one node could "
+            f"overwrite newer data; run mdcadm --exclusive {array.name}"
+        )
+
+
+class Export:
+    """A node that cannot serve does not listen, so that clients go on to the next one."""
+
+    def __init__(
+        self,
+        name: str,
+        daemon: Client,
+        address: Address,
+        *,
+        tls: list[str],
+        degraded_wait_ms: int,
+        report: Callable[[str, str], None],
+    ) -> None:
+        self._name = name
+        self._daemon = daemon
+        self._address = address
+        self._tls = tls
+        self._degraded_wait_ms = degraded_wait_ms
+        self._report = report
+        self._listener: socket.socket | None = None
+        self._lease_until_ms = 0
+        self._degraded_since_ms: int | None = None
+
+    def run(self) -> None:
+        """Ends only by an exception."""
+        try:
+            while True:
+                try:
+                    self._step()
+                except ControlError as error:
+                    self._stand_by(str(error), RETRY_S)
+        finally:
+            self._stop_listening()
+            with suppress(ControlError):
+                array = self._detail()
+                if array.exclusive and local_device(array):
+                    self._deactivate()
+
+    def _step(self) -> None:
+        status = self._renew_lease()
+        if status.io_lease_ms_left == 0:
+            self._stand_by("this node has no I/O lease; see mdcadm --why")
+            return
+        array = self._detail()
+        check_servable(array, status)
+        if local_device(array):
+            self._deactivate()
+        elif array.running:
+            self._degraded_since_ms = None
+            self._stand_by(f"active on {', '.join(array.running)}")
+        else:
+            self._listener = listener = self._listener or listen(self._address)
+            self._report("listening", "waiting for a client")
+            if select.select([listener], [], [], POLL_S)[0]:
+                self._activate()
+                self._serve(listener)
+
+    def _serve(self, listener: socket.socket) -> None:
+        array = self._detail()
+        device = local_device(array)
+        if not (device and array.exclusive and len(array.running) == 1):
+            raise ControlError("the array was changed during its activation")
+        try:
+            client, peer = listener.accept()
+        except (BlockingIOError, ConnectionError):
+            return
+        options = [*self._tls, *qemu.image_options(array.name, device, readonly=array.readonly)]
+        with client, qemu.server(options) as server, closing(Relay(client, server)) as relay:
+            self._supervise(relay, f"client {peer[0]}")
+
+    def _supervise(self, relay: Relay, client: str) -> None:
+        while not relay.ended.is_set():
+            with suppress(ControlError):  # the lease then runs out
+                status = self._renew_lease()
+                if status.io_lease_ms_left and not local_device(self._detail()):
+                    return
+                relay.lease_until_ms = self._lease_until_ms
+            left_ms = self._lease_until_ms - boottime_ms()
+            if left_ms < -PAUSE_MAX_MS:
+                raise ControlError(f"disconnected {client}: this node has no I/O lease")
+            if left_ms > 0:
+                self._report("serving", client)
+            else:
+                self._report("paused", "this node has no I/O lease")
+            relay.ended.wait(max(left_ms / 3000, RENEW_MIN_S))
+
+    def _activate(self) -> None:
+        def activate(*, degraded: bool, dry_run: bool = False) -> None:
+            args = ActivateArgs(proposal(), self._name, run=degraded)
+            self._daemon.call(Verb.ACTIVATE, args, self._progress, dry_run=dry_run)
+
+        since_ms, self._degraded_since_ms = self._degraded_since_ms, None
+        waited = since_ms is not None and boottime_ms() - since_ms >= self._degraded_wait_ms
+        try:
+            activate(degraded=waited)
+        except RefusedError:
+            # The wait for a late member counts only while a start without it would succeed.
+            activate(degraded=True, dry_run=True)
+            self._degraded_since_ms = since_ms or boottime_ms()
+            raise
+
+    def _deactivate(self) -> None:
+        self._daemon.call(Verb.DEACTIVATE, ExclusiveArgs(proposal(), self._name), self._progress)
+
+    def _progress(self, reply: Reply) -> None:
+        if reply.text and boottime_ms() > self._lease_until_ms:  # only if it takes long
+            self._report("waiting", reply.text)
+
+    def _renew_lease(self) -> ClusterStatus:
+        asked_ms = boottime_ms()  # before the request: a late reply must not extend the lease
+        status = self._daemon.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        if status.io_lease_ms_left:
+            self._lease_until_ms = asked_ms + status.io_lease_ms_left
+        else:
+            self._lease_until_ms = min(self._lease_until_ms, asked_ms)
+        return status
+
+    def _detail(self) -> ArrayDetail:
+        return self._daemon.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
+
+    def _stand_by(self, reason: str, wait_s: float = POLL_S) -> None:
+        self._stop_listening()
+        self._report("standby", reason)
+        time.sleep(wait_s)
+
+    def _stop_listening(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None

@@ -1,0 +1,85 @@
+"""qemu-nbd: its command line, and one process on a private Unix socket."""
+
+import os
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from urllib.parse import parse_qs, urlsplit
+
+from mdcluster.errors import MdclusterError
+
+PROGRAM = "qemu-nbd"
+START_S = 60.0
+EXIT_S = 1.0
+RECONNECT_S = 86_400
+"""If an embedded daemon dies, requests must wait: the client would not retry an I/O error."""
+
+
+def tls_options(directory: str) -> list[str]:
+    """Pre-shared keys if the directory has them, else certificates. Clients always authenticate."""
+    psk = os.path.exists(os.path.join(directory, "keys.psk"))
+    kind = "tls-creds-psk" if psk else "tls-creds-x509,verify-peer=on"
+    return [f"--object={kind},id=tls,endpoint=server,dir={_escaped(directory)}", "--tls-creds=tls"]
+
+
+def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
+    """device: a block device or an NBD URI. The format is never probed."""
+    if device.startswith("nbd+unix:"):
+        path = _escaped(parse_qs(urlsplit(device).query)["socket"][0])
+        image = f"driver=nbd,server.type=unix,server.path={path},reconnect-delay={RECONNECT_S}"
+    else:
+        image = f"driver=host_device,filename={_escaped(device)}"
+    access = ["--read-only"] if readonly else []
+    return [f"--export-name={name}", "--cache=directsync", *access, "--image-opts", image]
+
+
+def check(tls: list[str]) -> None:
+    """Raise unless qemu-nbd is installed and accepts the credentials."""
+    with server([*tls, "--image-opts", "driver=null-co"], capture=True) as connection:
+        connection.settimeout(START_S)
+        connection.recv(1)
+
+
+@contextmanager
+def server(options: list[str], *, capture: bool = False) -> Iterator[socket.socket]:
+    """A connection to a new qemu-nbd. capture: its messages go into the error, not to stderr."""
+    with (
+        tempfile.TemporaryDirectory(prefix="mdcadm-") as folder,
+        socket.socket(socket.AF_UNIX) as connection,
+    ):
+        path = os.path.join(folder, "nbd")
+        try:
+            process = subprocess.Popen(
+                [PROGRAM, f"--socket={path}", *options],
+                stdin=subprocess.DEVNULL,
+                stderr=subprocess.PIPE if capture else None,
+                errors="replace",
+                start_new_session=True,  # on Ctrl-C it would answer the client with errors
+            )
+        except OSError as error:
+            raise MdclusterError(
+                f"cannot run {PROGRAM}: {error.strerror}; install it (Debian: qemu-utils)"
+            ) from None
+        try:
+            deadline_s = time.monotonic() + START_S
+            while connection.connect_ex(path):
+                if process.poll() is not None:
+                    said = process.communicate()[1] or f"exit code {process.returncode}"
+                    raise MdclusterError(f"{PROGRAM} did not start: {said}")
+                if time.monotonic() > deadline_s:
+                    raise MdclusterError(f"{PROGRAM} did not start within {START_S:g} s")
+                time.sleep(0.02)
+            yield connection
+        finally:
+            # It caches nothing. While md suspends one of its writes it lingers with the array
+            # open, which keeps the array on this node.
+            process.kill()
+            with suppress(subprocess.TimeoutExpired):
+                process.communicate(timeout=EXIT_S)
+
+
+def _escaped(value: str) -> str:
+    return value.replace(",", ",,")
