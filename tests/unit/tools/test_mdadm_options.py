@@ -33,6 +33,7 @@ REJECTED_AFTER_PARSING = {
     ("-A x", "no-degraded"),
     ("-G x -n3", "size"),
     ("-G x -n3", "bitmap"),
+    ("-G x -n3", "bitmap-chunk"),
 }
 
 
