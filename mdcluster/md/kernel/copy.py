@@ -73,6 +73,9 @@ def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, 
     the last copy of some data and share others; md would call a write done that this one lacks,
     which other hosts go on reading. refused: (first, length) in sectors of its device. RefusedError
     while it still refuses.
+
+    Likewise where the only mirror has been failed since it took the write. Such a range is copied
+    only once (`rescued`): the failed mirror misses whatever is written there afterwards.
     """
     start = member.entry.data_offset_sectors
     for first, length in refused:
@@ -82,13 +85,44 @@ def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, 
             at = places.get(member.entry.role, hi)
             begin, end = max(lo, at), min(hi, at + piece.length_sectors)
             sources = [m for m in array.counting_beside(member) if m.entry.role in places]
-            if begin >= end or not sources:
+            if begin >= end:
+                continue
+            if not sources:
+                for mirror in array.outgoing:
+                    if mirror is not member and mirror.entry.role in places:
+                        _rescue(array, member, mirror, (begin, end), places[mirror.entry.role] - at)
                 continue
             source = next((m for m in sources if not m.dir.unacknowledged), None)
             if source is None:
                 raise RefusedError(f"writes to {sources[0].path} fail too", sources[0])
             data = _read(source, places[source.entry.role] + begin - at, end - begin)
             _write(member, begin, data, lambda: None)
+
+
+def _rescue(
+    array: KernelState, member: Attached, mirror: Attached, span: tuple[int, int], shift: int
+) -> None:
+    """Copy the part of `span` that the mirror has not refused too; there it lies `shift` later."""
+    if mirror not in array.members.values():
+        raise RefusedError(f"{mirror.path} was removed, and may have a write that waits", member)
+    refused = [(lo - shift, hi - shift) for lo, hi in refused_ranges(mirror)]
+    for lo, hi in _outside(span, refused + member.rescued):
+        _write(member, lo, _read(mirror, lo + shift, hi - lo), lambda: None)
+        member.rescued.append((lo, hi))
+
+
+def _outside(span: tuple[int, int], ranges: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
+    at, end = span
+    for lo, hi in sorted([*ranges, (end, end)]):
+        if at < min(lo, end):
+            yield at, min(lo, end)
+        at = max(at, hi)
+
+
+def refused_ranges(member: Attached) -> list[tuple[int, int]]:
+    """In sectors from the start of the member's data."""
+    start = member.entry.data_offset_sectors
+    return [(first - start, first - start + length) for first, length in member.dir.unacknowledged]
 
 
 def _in_steps(pieces: Iterable[Piece]) -> Iterator[Piece]:

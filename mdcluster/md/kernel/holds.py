@@ -23,7 +23,7 @@ from typing import Final
 
 from mdcluster.core.model import DeviceId
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.copy import RefusedError, complete
+from mdcluster.md.kernel.copy import RefusedError, complete, refused_ranges
 from mdcluster.md.kernel.state import (
     DEVICES_S,
     GIVE_UP_S,
@@ -60,7 +60,9 @@ class KernelHolds(KernelState):
         with self.answering:
             if self.read_only or self.held_by_failure():
                 return
-            self.activated = True
+            self.activated, self.just_failed = True, ()
+            for member in self.members.values():
+                member.rescued.clear()
             if not self.shut:
                 self.dir.write("array_state", "active")
         for name, step in list(self._postponed.items()):
@@ -239,7 +241,7 @@ class KernelHolds(KernelState):
         mirror is queued behind the step that waits for them.
         """
         groups = [group for group in self.geometry.groups if member.entry.role in group]
-        refused = _refused_ranges(member)
+        refused = refused_ranges(member)
         if len(groups) != 1 or not 0 < len(refused) < EXTENTS_SHOWN:
             return False  # copies at different offsets, or more extents than md shows
         mirrors = [
@@ -251,7 +253,7 @@ class KernelHolds(KernelState):
             return False
         return all(
             any(start <= lo and hi <= end for start, end in ranges)
-            for ranges in map(_refused_ranges, mirrors)
+            for ranges in map(refused_ranges, mirrors)
             for lo, hi in refused
         )
 
@@ -276,7 +278,8 @@ class KernelHolds(KernelState):
 
     def _shares_data(self, member: Attached) -> bool:
         """Whether a write that it refuses may be on another member in sync, and count as done."""
-        others, role = {m.entry.role for m in self.counting_beside(member)}, member.entry.role
+        mirrors = (*self.counting_beside(member), *self.outgoing)
+        others, role = {m.entry.role for m in mirrors}, member.entry.role
         return any(role in group and not group.isdisjoint(others) for group in self.geometry.groups)
 
     def complete(self, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
@@ -438,9 +441,3 @@ def moves(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
     high = [("suspend_hi", hi)] * (hi != old_hi)
     low_first = lo >= old_hi if old_lo >= old_hi else lo < old_lo
     return low + high if low_first else high + low
-
-
-def _refused_ranges(member: Attached) -> list[tuple[int, int]]:
-    """In sectors from the start of the member's data."""
-    start = member.entry.data_offset_sectors
-    return [(first - start, first - start + length) for first, length in member.dir.unacknowledged]

@@ -105,9 +105,8 @@ class KernelMembers(KernelHolds):
             )
         with self.answering:
             self.activated = False
-        member.failed = True
+        self.mark_failed(member)
         member.set_changing(False)
-        self.was_degraded = True
         # Also if md failed it by itself: the sync thread may be waiting for a failed write, and
         # `hasten` can end that wait only while this commit is being applied.
         if self.syncing:
@@ -163,7 +162,7 @@ class KernelMembers(KernelHolds):
                 f"array {self.name}: {member.path} is not faulty; its writes stay blocked"
             )
         if status.faulty and not member.failed:  # md has done it by itself
-            member.failed = self.was_degraded = True
+            self.mark_failed(member)
             self.guard_reads()
         if status.faulty:
             member.dir.write("state", "-write_error")  # md looks at no bad block of it any more

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -59,6 +59,7 @@ class Attached:
     failed: bool = False  # `fail` was called
     changing: bool = False  # we make it faulty for a moment, or take it away, ourselves
     changes: int = 0  # how often that has begun
+    rescued: list[tuple[int, int]] = field(default_factory=list)  # see `copy.complete`
 
     @property
     def device(self) -> DeviceId:
@@ -97,6 +98,7 @@ class KernelState:
         self.shut = state.readonly and not read_only  # for applications
         self.dir = ArrayDir(kernel_name or kernel_names(state.name)[0], root)
         self.members: Mapping[DeviceId, Attached] = {}  # see `keep_member`
+        self.just_failed: tuple[Attached, ...] = ()  # in sync until then; since the last `activate`
         self.slot: OwnSlot | None = None
         self.pinned = True
         self.held_sectors = (0, 0)
@@ -286,6 +288,18 @@ class KernelState:
         no commit says so yet."""
         others = [m for m in self.members.values() if m is not member and not m.failed]
         return [m for m in others if "in_sync" in m.dir.flags]
+
+    def mark_failed(self, member: Attached) -> None:
+        if not member.failed and (member.good or "in_sync" in member.dir.flags):
+            self.just_failed += (member,)
+        member.failed = self.was_degraded = True
+
+    @property
+    def outgoing(self) -> list[Attached]:
+        """Failed members that may have taken a write which is still held. md will report success
+        for it (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
+        in_use = [m for m in self.members.values() if m.good and not m.failed]
+        return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
 
     def is_last_good(self, member: Attached) -> bool:
         """Whether data would be lost to reads without it."""

@@ -16,6 +16,7 @@ import pytest
 
 from mdcluster.core.model import DeviceId, Doubt, MemberState, SyncKind
 from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.kernel import copy as kernel_copy
 from mdcluster.md.kernel import holds as kernel_holds
 from mdcluster.md.kernel import members as kernel_members
 from mdcluster.md.kernel import sysfs
@@ -704,3 +705,23 @@ def test_writes_of_the_last_copy_are_let_go_only_if_no_mirror_took_them(
     with found._keeping_others():
         found.also_free([device(0)] * dropped)
         assert found._is_free() is free
+
+
+def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
+    found = md.running(tmp_path)
+    mirror, last = found.members.values()
+    start, copied = last.entry.data_offset_sectors, []
+    monkeypatch.setattr(kernel_copy, "_read", lambda *source: source)
+    monkeypatch.setattr(
+        kernel_copy, "_write", lambda to, at, data, _: copied.append((to, at, data))
+    )
+    found.mark_failed(mirror)
+    md.attribute("dev-0/state", "faulty")
+    md.attribute("dev-0/unacknowledged_bad_blocks", f"{start + 8} 8")
+    for _ in range(2):
+        found.complete(last, [(start, 32)])
+    assert copied == [(last, 0, (mirror, 0, 8)), (last, 16, (mirror, 16, 16))]
+
+    found.activate()
+    found.complete(last, [(start + 64, 8)])
+    assert len(copied) == 2, "the mirror is outdated once writes have gone on"

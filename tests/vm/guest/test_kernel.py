@@ -514,6 +514,26 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite):
             for one in await asyncio.gather(*writes, return_exceptions=True)
         )
 
+    @pytest.mark.parametrize("level", [1, 10])
+    async def test_a_write_that_only_a_failed_mirror_took(self, lab, level):
+        """md reports success for it, so it must wait until the member that stays has it."""
+        mirror, last = member(0).device, member(1).device
+        await lab.start(array(level))
+        await lab.write(0, b"a" * BLOCK)
+        lab.break_writes(last)
+        write = asyncio.create_task(lab.write(0, DATA))
+        await lab.failure_of(last)
+        await lab.driver.fail(ARRAY, mirror)
+        await lab.driver.unblock(ARRAY, mirror)
+        with suppress(DriverError):
+            await lab.driver.unblock(ARRAY, last)
+        await lab.driver.activate(ARRAY)
+        lab.heal(last)
+        await lab.driver.unblock(ARRAY, last)
+        await lab.driver.activate(ARRAY)
+        await asyncio.wait_for(write, PATIENCE_S)
+        assert lab.data_of(last)[:BLOCK] == DATA
+
     async def test_a_member_that_stays_gets_what_it_refused_while_a_hold_is_moved(
         self, lab: KernelLab
     ) -> None:
