@@ -11,7 +11,7 @@ import uuid
 from collections.abc import Iterator
 from typing import Final
 
-from mdcluster.control.arrays import ArrayBrief, ArrayDetail, ArrayList, Started
+from mdcluster.control.arrays import ArrayBrief, ArrayDetail, ArrayList, SnapshotInfo, Started
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.protocol import Reply, State
@@ -35,8 +35,10 @@ from mdcluster.control.verbs import (
     MemberStep,
     NoArgs,
     NodeArgs,
+    RejoinArgs,
     ReleaseArgs,
     ReloadArgs,
+    SplitArgs,
     StillArgs,
     StopArgs,
     Verb,
@@ -183,6 +185,8 @@ class Changer:
     def misc(self) -> int:
         if self._command.steps[0].action == "adopt":
             return self._adopt()
+        if self._command.action == "split":
+            return self._split()
         code = 0
         for step in self._misc_steps():
             try:
@@ -214,8 +218,8 @@ class Changer:
     def _misc_step(self, step: Step) -> None:
         if step.action == "stop":
             self._stop(step.device)
-        elif step.action == "forget":
-            self._forget(step.device)
+        elif step.action in ("forget", "rejoin"):
+            (self._forget if step.action == "forget" else self._rejoin)(step.device)
         elif step.action in _EXCLUSIVE:
             self._exclusive(Verb(step.action), step.device)
         elif step.action in _STILL:
@@ -301,6 +305,31 @@ class Changer:
         self._done(Verb.ADOPT, reply, text, devices=devices)
         return 0
 
+    def _split(self) -> int:
+        command = self._command
+        array, name = map(values.array_name, (command.devices[0], command.given["name"]))
+        member = "".join(command.places[1:])
+        args = SplitArgs(proposal(), array, name, member, command.has("force"))
+        try:
+            reply = self._send(Verb.SPLIT, args)
+        except RefusedError as error:
+            self._refused(error, array=array)
+            return 1
+        text = f"split snapshot {name} off {device_of(array)}"
+        if self._dry_run:
+            self._done(Verb.SPLIT, reply, text, array=array)
+            return 0
+        pause_ms = build(SnapshotInfo, reply.data, "answer to split", strict=False).pause_ms
+        self._done(Verb.SPLIT, reply, f"{text}; writes paused for {pause_ms} ms.", array=array)
+        self.results[-1]["snapshot"] = reply.data
+        self._output.say(f"to read it, run mdcadm --assemble {name} on any node")
+        return 0
+
+    def _rejoin(self, name: str) -> None:
+        args = RejoinArgs(proposal(), name, self._command.has("force"))
+        text = f"snapshot {name} has rejoined its array; its member is recovering."
+        self._change(Verb.REJOIN, args, text, array=name)
+
     def _release(self, array: str) -> None:
         args = ReleaseArgs(proposal(), array, self._command.has("force"))
         text = f"released {device_of(array)}: it is a plain md array now."
@@ -308,7 +337,14 @@ class Changer:
 
     def _forget(self, array: str) -> None:
         text = f"{device_of(array)} was removed from the cluster."
-        self._change(Verb.FORGET, StopArgs(proposal(), array), text, array=array)
+        args = StopArgs(proposal(), array)
+        try:
+            self._change(Verb.FORGET, args, text, array=array)
+        except RefusedError as error:  # older daemons reject `force`, so it is sent on demand
+            if error.code != Code.NEEDS_FORCE or not self._command.has("force"):
+                raise
+            forced = args._replace(proposal=proposal(), force=True)
+            self._change(Verb.FORGET, forced, text, array=array)
 
     def _erase(self, step: Step) -> None:
         """mdadm says nothing where it is done (Kill.c)."""

@@ -31,7 +31,7 @@ _REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "du
     "wait-ready",
 }
 ON_ARRAYS: Final = {
-    *("detail", "stop", "run", "readonly", "readwrite"),
+    *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     "wait-ready",
     *("exclusive", "shared", "activate", "deactivate"),
@@ -115,6 +115,8 @@ def _check_misc(command: Command) -> None:
             return
         if not command.has("scan") or action not in _SCANNING:
             raise UsageError("No devices given.")
+    if action == "split":
+        _check_split(command)
     if action == "adopt":
         _no_doubles(command.devices)
         if "name" in command.given:
@@ -127,13 +129,19 @@ def _check_misc(command: Command) -> None:
     )
 
 
+def _check_split(command: Command) -> None:
+    if len(command.steps) > 2 or not command.has("name"):
+        raise UsageError("--split takes an array and a name: --split ARRAY --name=SNAP [MEMBER]")
+    values.new_name(values.array_name(command.given["name"]))
+
+
 def _check_misc_options(command: Command, action: str) -> None:
     for name, actions in (
         ("test", ("detail", "cluster")),
         ("older-than", ("scheduled-check",)),
         ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
         ("metadata", _ON_DEVICES),
-        ("name", ("adopt", "update-subarray")),
+        ("name", ("adopt", "split", "update-subarray")),
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready",)),
         ("migrate", ("activate",)),

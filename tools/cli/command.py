@@ -27,7 +27,7 @@ KEYWORDS: Final = {
 """mdadm's words in place of a device (Manage.c, Manage_subdevs)."""
 _OF_KERNEL: Final = ("fail", "remove")
 """With these mdadm takes a word without a slash for the kernel's name of a device."""
-_OF_MEMBERS: Final = (*_OF_KERNEL, "re-add", "replace", "with")
+_OF_MEMBERS: Final = (*_OF_KERNEL, "re-add", "replace", "with", "split")
 """With these a member may be named by its UUID or number."""
 
 

@@ -187,7 +187,7 @@ class _Parser:
             raise UsageError(
                 f"--{option.name} cannot be given with --{before} without a device in between"
             )
-        exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, "examine", "adopt")
+        exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, "examine", "adopt", "split")
         if before and before != option.name and (before in exclusive or option.name in exclusive):
             raise UsageError(f"--{option.name} cannot be given with --{before}")
         if option.kind is Kind.NODE:
