@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.bench.figures import Figure
-from tests.vm.bench import chunks, idle, machine, resync, takeover, visible, writes
-from tests.vm.bench.__main__ import FAMILIES, chosen
+from tests.vm.bench import chunks, compare, idle, machine, resync, takeover
+from tests.vm.bench.__main__ import FAMILIES, chosen, compared
 from tests.vm.bench.clocks import Sample, clock_of
 from tests.vm.bench.rounds import (
     Document,
@@ -39,6 +39,9 @@ def test_figures_are_chosen_by_how_they_begin() -> None:
     assert chosen(["takeover", "idle"]) == ["takeover-agent", "takeover-watchdog", "idle"]
     assert chosen([]) == list(FAMILIES)
     assert chosen(["nothing"]) == []
+    assert chosen(["fail", "idle"]) == ["compare", "idle"]
+    assert compared(["fail", "idle"]) == ["fail"]
+    assert compared(["compare"]) == compared([]) == list(compare.FIGURES)
 
 
 def test_a_line_tells_the_median_between_least_and_greatest() -> None:
@@ -95,49 +98,46 @@ def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:
     return {one.what: (one.value, one.verdict) for one in figures if one.verdict}
 
 
-def test_a_change_is_held_against_its_aim() -> None:
-    fail = {"all_ms": 20.0, "first_ms": 9.0, "answered_ms": 30.0, "clock_error_ms": 0.5}
-    assert verdicts(visible.table(3, [fail])) == {"--fail to faulty on all": (20.0, "MISSED")}
+@pytest.mark.parametrize(
+    ("key", "peer", "ours", "verdict"),
+    [
+        ("depth8_iops", "plain md", 96.0, "met"),
+        ("resync_mib_s", "plain md", 92.0, "met"),
+        ("resync_mib_s", "md-cluster", 92.0, "MISSED"),
+        ("at40_longest_ms", "md-cluster", 9.0, "met"),
+        ("faulty_ms", "md-cluster", 60.0, "MISSED"),
+    ],
+)
+def test_ratios_to_a_peer_have_aims(key, peer, ours, verdict):
+    table = compare.table([{f"mdcluster/{key}": ours, f"{peer}/{key}": 100.0}])
+    assert verdicts(table) == {f"against {peer}": (ours / 100, verdict)}
 
 
-def test_a_resync_is_compared_with_plain_md() -> None:
-    one = {"ours_s": 2.0, "plain_s": 1.5, "pass_s": 4.0, "windows": 10.0}
-    table = resync.table(resync.TARGETS[""], [one])
-    assert verdicts(table) == {"against plain md": (0.75, "MISSED")}
-    (cost,) = (line for line in table if line.what == "a window costs")
-    assert cost.value == 50.0
+def test_without_peers_there_is_no_ratio():
+    (line,) = compare.table([{"mdcluster/faulty_ms": 5.0}])
+    assert (line.value, line.verdict) == (5.0, "")
 
 
 LOG = """
+[    8.000000] wall clock 1008.000000000
 [    9.000000] md: resync of RAID array md_data
-[    9.500000] md: md_data: resync done.
-[   10.250000] md: resync of RAID array md127
+[    9.500000] md: md_data: resync interrupted.
 [   11.000000] md: resync of RAID array md_data
-[   12.000000] md: md127: resync done.
 [   14.500000] md: md_data: resync done.
 """
 
 
-def test_the_kernel_tells_how_long_a_resync_took() -> None:
-    assert (resync.took_s(LOG, "md127"), resync.took_s(LOG, "md_data")) == (1.75, 3.5)
-    with pytest.raises(AssertionError, match="md1"):
-        resync.took_s(LOG, "md1")
-
-
-def test_writes_are_compared_with_those_without_a_resync() -> None:
-    one = {"busy_iops": 40.0, "busy_p99_ms": 9.0, "busy_longest_ms": 140.0, "resync_mib_s": 80.0}
-    one |= {"none_iops": 100.0, "none_p99_ms": 2.0, "none_longest_ms": 5.0}
-    found = verdicts(writes.table(writes.SPEEDS["full"], [one]))
-    assert found == {"IOPS against none": (0.4, "MISSED"), "longest write": (140.0, "met")}
+def test_a_resync_is_timed_across_its_interruptions():
+    assert resync.copy_span_s(LOG) == (1009.0, 1014.5)
+    with pytest.raises(AssertionError, match="no complete resync"):
+        resync.copy_span_s(LOG.replace("done", "interrupted"))
 
 
 def test_a_takeover_is_held_against_what_was_set_and_what_was_held() -> None:
     one = {f"{kind}_s": 3.0 for kind in takeover.STEPS}
-    one |= {"sync_moved_s": 3.3, "twice_kib": 64.0, "held_kib": 128.0}
+    one |= {"sync_moved_s": 6.6, "twice_kib": 64.0, "held_kib": 128.0}
     lines = {line.what: line for line in takeover.table(takeover.AGENT, [one])}
     assert round(lines["beyond what is set"].value, 3) == 0.1
-    assert lines["beyond what is set"].verdict == "met"
-    assert lines["until another one copies"].verdict == "MISSED"
     assert [line.value for line in lines.values() if line.verdict and line.aim == 1.0] == [0.5]
     by_watchdog = takeover.table(takeover.FENCING["watchdog"], [one])
     assert len(verdicts(by_watchdog)) == 1

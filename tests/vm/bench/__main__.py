@@ -16,13 +16,15 @@ from types import FrameType
 
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
-from tests.vm.bench import chunks, idle, machine, resync, takeover, visible, writes
+from tests.vm.bench import chunks, compare, idle, machine, takeover
 from tests.vm.bench.cluster import Run
 from tests.vm.bench.rounds import Document, Round, joined, parse
+from tests.vm.bench.stacks import CLUSTERED, PLAIN
 from tests.vm.lab.kernels import SERIES
 
 ROUNDS = 5
 LIMIT_MIN = 60
+PEERS = {"all": (PLAIN, CLUSTERED), "plain": (PLAIN,), "none": ()}
 Failures = list[str]
 
 
@@ -35,22 +37,8 @@ class Family:
 
 
 FAMILIES = {
+    "compare": Family(compare.measure, compare.table),
     "machine": Family(machine.measure, machine.table),
-    **{
-        f"visible{nodes}": Family(
-            partial(visible.measure, nodes),
-            partial(visible.table, nodes),
-        )
-        for nodes in visible.NODES
-    },
-    **{
-        f"resync{key}": Family(partial(resync.measure, target), partial(resync.table, target))
-        for key, target in resync.TARGETS.items()
-    },
-    **{
-        f"writes{key}": Family(partial(writes.measure, speed), partial(writes.table, speed))
-        for key, speed in writes.SPEEDS.items()
-    },
     **{
         f"takeover-{key}": Family(partial(takeover.measure, how), partial(takeover.table, how))
         for key, how in takeover.FENCING.items()
@@ -59,6 +47,7 @@ FAMILIES = {
     "idle": Family(idle.measure, idle.table),
 }
 """In the order of the table."""
+NAMES = ", ".join([*compare.FIGURES, *FAMILIES])
 
 
 class TimeLimitError(Exception):
@@ -89,10 +78,11 @@ def _measured(options: argparse.Namespace, failures: Failures) -> Document:
         "machine": f"{_cpus()}, Linux {platform.release()}, Python {platform.python_version()}",
     }
     rounds: dict[str, list[Round]] = {}
+    run = Run(options.kernel, compared(options.figure), PEERS[options.peers], _progress)
     try:
         with _time_limit(options.limit_min * 60):
             for name in chosen(options.figure):
-                rounds[name] = _family(name, Run(options.kernel), options.rounds, failures)
+                rounds[name] = _family(name, run, options.rounds, failures)
     except TimeLimitError as error:
         failures.append(str(error))
     facts["took"] = f"{time.monotonic() - began_s:.0f} s"
@@ -101,7 +91,15 @@ def _measured(options: argparse.Namespace, failures: Failures) -> Document:
 
 def chosen(begins: Sequence[str]) -> list[str]:
     """The families that begin with any of these, in the order of the table; all for none."""
+    if begins and compared(begins):
+        begins = [*begins, "compare"]
     return [name for name in FAMILIES if not begins or name.startswith(tuple(begins))]
+
+
+def compared(begins: Sequence[str]) -> list[str]:
+    """The selected figures of the family `compare`."""
+    whole = not begins or "compare".startswith(tuple(begins))
+    return [name for name in compare.FIGURES if whole or name.startswith(tuple(begins))]
 
 
 def _family(name: str, run: Run, wanted: int, failures: Failures) -> list[Round]:
@@ -157,7 +155,7 @@ def _progress(text: str) -> None:
     if sys.stderr.isatty():
         on_terminal(text)
     else:
-        print(text, file=sys.stderr, flush=True)
+        print(time.strftime("%T"), text, file=sys.stderr, flush=True)
 
 
 def _cpus() -> str:
@@ -174,8 +172,9 @@ def _parse() -> argparse.Namespace:
         action="append",
         default=[],
         metavar="NAME",
-        help=f"only those that begin so; may repeat: {', '.join(FAMILIES)}",
+        help=f"only those that begin so; may repeat: {NAMES}",
     )
+    parser.add_argument("--peers", default="all", choices=list(PEERS), help="to compare with")
     parser.add_argument("--rounds", type=int, default=ROUNDS, help="of each (default: 5)")
     parser.add_argument(
         "--limit-min", type=int, default=LIMIT_MIN, help="minutes for all of it (default: 60)"
@@ -193,7 +192,7 @@ def _parse() -> argparse.Namespace:
     if options.rounds < 1 or options.limit_min < 1:
         parser.error("--rounds and --limit-min take numbers above 0")
     if unknown := [name for name in options.figure if not chosen([name])]:
-        parser.error(f"no figure begins with {unknown[0]!r}: {', '.join(FAMILIES)}")
+        parser.error(f"no figure begins with {unknown[0]!r}: {NAMES}")
     return options
 
 

@@ -1,6 +1,5 @@
 """A follower that dies with dirty chunks, until they are clean, and how much is copied."""
 
-import json
 import random
 import time
 from collections.abc import Iterator, Sequence
@@ -9,22 +8,21 @@ from functools import partial
 from mdcluster.metadata.scan import scan
 from mdcluster.tools.inspection import bitmaps as inspect_bitmaps
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import ARRAY, MEMBERS, QUICK, BenchCluster, Ears, Run, ask, cluster
+from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster, Ears, Run, cluster, python
 from tests.vm.bench.rounds import Round, numbers, typical
-from tests.vm.bench.takeover import AGENT, AIM_EVICT_S, AIM_S
+from tests.vm.bench.takeover import AGENT
 
 NODES = 3
 SIZE_MIB = 96
 CHUNK_BYTES = 64 << 10
-"""As the daemon chooses it for such an array."""
 DIRTY = 200
 STEPS = ("node_evicted", "node_fenced", "sync_started", "sync_finished")
 
 
 def measure(run: Run) -> Iterator[Round]:
     rng = random.Random(0)
-    with cluster(run, NODES, SIZE_MIB, spans=QUICK) as made:
-        made.make(SIZE_MIB, clean=False)
+    with cluster(run, NODES, SIZE_MIB) as made:
+        made.make(SIZE_MIB, clean=False, chunk_sectors=CHUNK_BYTES // 512)
         made.until_in_sync()
         while True:
             made.until(lambda: not _dirty_chunks(made), "no chunk is dirty")
@@ -37,9 +35,8 @@ def measure(run: Run) -> Iterator[Round]:
 
 def _dirty(made: BenchCluster, name: str, rng: random.Random) -> None:
     chunks = rng.sample(range((SIZE_MIB << 20) // CHUNK_BYTES), DIRTY)
-    places = [chunk * CHUNK_BYTES for chunk in chunks]
-    orders = {"device": f"/dev/md/{ARRAY}", "places": places}
-    ask(made.lab[name], "writes", json.dumps(orders))
+    offsets = (str(chunk * CHUNK_BYTES) for chunk in chunks)
+    made.lab[name].run(python("writes", f"/dev/md/{ARRAY}", *offsets))
 
 
 def _once(made: BenchCluster, dead: str) -> Round:
@@ -78,8 +75,8 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     more = [one - other for one, other in zip(copied, dirty, strict=True)]
     note = f"{AGENT.waited_s:.1f} s of it as set"
     return [
-        typical(part, "until they are clean", of("sync_finished_s"), "s", AIM_S, note=note),
-        typical(part, "beyond what is set", beyond_s, "s", AIM_S - AIM_EVICT_S),
+        typical(part, "until they are clean", of("sync_finished_s"), "s", note=note),
+        typical(part, "beyond what is set", beyond_s, "s"),
         *(
             typical(part, f"until {kind.replace('_', ' ')}", of(f"{kind}_s"), "s")
             for kind in STEPS[:-1]

@@ -1,9 +1,9 @@
-"""A cluster of guests to measure: settings as shipped but for time spans, programs in guests."""
+"""A cluster of guests to measure: the shipped settings, and programs in guests."""
 
 import json
 import select
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,21 +22,6 @@ ARRAY = "data"
 MEMBERS = ("d1", "d2")
 ROOM_MIB = 32
 """Of each disk beside the data: superblock, cluster area, bitmaps."""
-SPAN = {"heartbeat_ms": 120, "hold_target_ms": 100, "checkpoint_ms": 1000}
-"""Beside the proofs' own: what costs time or traffic is as it is by default."""
-QUICK = {
-    "lease_ms": 2000,
-    "election_min_ms": 2100,
-    "election_max_ms": 2600,
-    "suspect_ms": 1200,
-    "io_lease_ms": 2500,
-    "grace_ms": 500,
-    "evict_ms": 3200,
-    "fence_delay_ms": 0,
-    "write_deadline_ms": 5000,
-    "device_timeout_ms": 5100,
-}
-"""Where it is timed how a death is noticed: as short as slow guests bear."""
 PROGRAM_S = 60.0
 SECTOR = 512
 
@@ -46,6 +31,9 @@ class Run:
     """What was asked for."""
 
     kernel: str
+    figures: Sequence[str]
+    peers: Sequence[str]
+    progress: Callable[[str], None]
 
 
 class BenchCluster(VmCluster):
@@ -54,15 +42,14 @@ class BenchCluster(VmCluster):
     command = ("mdclusterd",)
     _contents = 0
 
-    def begin(self, spans: Mapping[str, int]) -> None:
-        """All daemons run and have a writer."""
-        for guest in self.lab.guests:
-            self.configure(guest, timing={**SPAN, **spans})
-        self.start()
-        self.writer()
-
-    def make(self, size_mib: int, *, clean: bool) -> None:
+    def make(self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None) -> None:
         """A raid1 over d1 and d2 that all guests run; unless clean, its resync has begun."""
+        self.request_array(size_mib, clean=clean, chunk_sectors=chunk_sectors)
+        self.until_running(ARRAY, *self.daemons)
+
+    def request_array(
+        self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None
+    ) -> None:
         args = CreateArgs(
             self.proposal(),
             ARRAY,
@@ -70,11 +57,11 @@ class BenchCluster(VmCluster):
             len(MEMBERS),
             tuple(f"/dev/mapper/{disk}" for disk in MEMBERS),
             size_sectors=size_mib * 2048,
+            bitmap_chunk_sectors=chunk_sectors,
             assume_clean=clean,
             run=True,
         )
         self.client(self.writer()).call(Verb.CREATE, args)
-        self.until_running(ARRAY, *self.daemons)
 
     def noise(self) -> None:
         """No block of d1 is as in d2, nor as before."""
@@ -98,12 +85,6 @@ class BenchCluster(VmCluster):
             client.close()
 
     # --- what the kernels say --------------------------------------------------------------
-
-    def member_state(self, name: str, disk: str) -> str:
-        """The attribute that says how this guest's md has this disk."""
-        look = f"grep -lx {disk} /sys/block/md_{ARRAY}/md/dev-*/block/dm/name"
-        found = Path(self.lab[name].run(look).lines[0])
-        return str(found.parents[2] / "state")
 
     def held_bytes(self, name: str) -> int:
         """In what range writes wait on this guest."""
@@ -131,21 +112,19 @@ def cluster(
     run: Run,
     nodes: int,
     size_mib: int,
-    settings: str = "",
     *,
-    spans: Mapping[str, int] | None = None,
     throttle: str = "",
     watchdog_ms: int = 0,
 ) -> Iterator[BenchCluster]:
     """Guests with daemons that share d1 and d2, full of noise, with room for such an array.
 
-    settings: more of mdcluster.toml. spans: more of [timing]. throttle: of the disks.
+    throttle: of the disks.
     """
     disks = tuple(Disk(disk, size_mib + ROOM_MIB, throttle) for disk in MEMBERS)
     with Lab(nodes=nodes, disks=disks, kernel=run.kernel) as lab:
-        made = BenchCluster(lab, settings, watchdog_ms=watchdog_ms)
+        made = BenchCluster(lab, "", watchdog_ms=watchdog_ms)
         made.noise()
-        made.begin(spans or {})
+        made.start_all()
         yield made
 
 
@@ -195,7 +174,7 @@ class Ears:
                 if wanted(one):
                     return one
             if time.monotonic() > end_s:
-                raise TooLongError(f"not heard within {limit_s} s; heard: {self.heard}")
+                raise TooLongError(f"not heard within {limit_s} s; last: {self.heard[-2:]}")
             self._listen(end_s - time.monotonic())
 
     def _listen(self, limit_s: float) -> None:
@@ -210,14 +189,14 @@ class Ears:
 # --- programs in guests ----------------------------------------------------------------------
 
 
-def python(program: str, *words: str, bare: bool = True) -> list[str]:
-    """The command of a program of `inside/`; bare: without mdcluster."""
-    return ["python", *(["-I", "-S"] if bare else []), str(INSIDE / f"{program}.py"), *words]
+def python(program: str, *words: str) -> list[str]:
+    """The command of a program of `inside/`."""
+    return ["python", "-I", "-S", str(INSIDE / f"{program}.py"), *words]
 
 
-def ask(guest: Guest, program: str, *words: str, bare: bool = True) -> dict[str, Any]:
+def ask(guest: Guest, program: str, *words: str) -> dict[str, Any]:
     """Run it to its end; what its last line says."""
-    result = guest.run(python(program, *words, bare=bare), timeout_s=PROGRAM_S)
+    result = guest.run(python(program, *words), timeout_s=PROGRAM_S)
     return dict(json.loads(result.lines[-1]))
 
 

@@ -1,101 +1,73 @@
-"""A resync beside an idle follower, and one of plain md: same guest, same disks, same size.
+"""The first resync of an array at full speed, beside an idle follower.
 
-Both are timed by the kernel's own log, from "md: resync of RAID array" to "resync done". What a
-window costs beside the copying decides how large windows may be for a follower's writes to be held
-no longer than hold_target_ms; where all but the disks is slower, the target is scaled as well.
+Every stack is timed by the kernel's log, from "resync of RAID array" to "resync done". The time
+that mdcluster's pass takes before and after that is shown separately.
 """
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from datetime import datetime
-from functools import partial
 
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster, Ears, Run, ask, cluster
-from tests.vm.bench.rounds import Round, numbers, ratios, typical
-from tests.vm.cluster.harness import timing
+from tests.vm.bench.cluster import Ears
+from tests.vm.bench.rounds import Round
+from tests.vm.bench.sides import Sides
+from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
+from tests.vm.cluster.harness import LIMIT_S
 
-AIM_RATIO = 0.95
-BEGUN = r"\[ *(\d+\.\d+)\] md: resync of RAID array {device}$"
-DONE = r"\[ *(\d+\.\d+)\] md: {device}: resync done\.$"
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """How long a window may be held, and of an array how large."""
-
-    hold_ms: int
-    size_mib: int
-
-    @property
-    def spans(self) -> dict[str, int]:
-        grace_ms = max(timing().grace_ms, self.hold_ms)
-        return {"hold_target_ms": self.hold_ms, "grace_ms": grace_ms}
+SIZE_MIB = 1024
+AIMS = {PLAIN: 0.9, CLUSTERED: 1.0}
+STAMP = r"\[ *(\d+\.\d+)\] "
 
 
-TARGETS = {
-    "": Target(100, 64),
-    "-scaled": Target(1600, 256),
-}
+def measure(stack: Stack) -> dict[str, float]:
+    first = stack.lab.guests[0]
+    first.run("dmesg --clear; date '+wall clock %s.%N' >/dev/kmsg")
+    found = {}
+    if isinstance(stack, Mdcluster):
+        found = _run_pass(stack)
+    else:
+        stack.create(SIZE_MIB, clean=False)
+        first.run(f"mdadm --wait {DEVICE}", timeout_s=LIMIT_S, check=False)
+    began_s, ended_s = copy_span_s(first.run("dmesg").out)
+    stack.destroy()
+    return {"resync_mib_s": SIZE_MIB / (ended_s - began_s), **found}
 
 
-def measure(target: Target, run: Run) -> Iterator[Round]:
-    size_mib = target.size_mib
-    with cluster(run, 2, size_mib, spans=target.spans) as made:
-        while True:
-            writer = made.lab[made.writer()]
-            paths = (writer.disks[disk].path for disk in MEMBERS)
-            plain = ask(writer, "plain", str(size_mib << 10), *paths)["device"]
-            windows = _ours(made, writer.name, size_mib)
-            log = writer.run("dmesg").out
-            yield {
-                "plain_s": took_s(log, plain),
-                "ours_s": took_s(log, f"md_{ARRAY}"),
-                "pass_s": _pass_s(made, writer.name),
-                "windows": windows,
-            }
-            made.release()
-
-
-def _ours(made: BenchCluster, writer: str, size_mib: int) -> int:
-    """Make the array, and wait until it is in sync; in how many windows."""
-    with Ears(made, [writer], "sync_moved", "sync_finished") as ears:
-        made.make(size_mib, clean=False)
+def _run_pass(stack: Mdcluster) -> dict[str, float]:
+    first = stack.lab.guests[0]
+    with Ears(stack.cluster, [first.name], "sync_moved", "sync_finished") as ears:
+        stack.create(SIZE_MIB, clean=False)
         ears.until(lambda one: one.kind == "sync_finished")
-        return sum(one.kind == "sync_moved" for one in ears.heard)
-
-
-def took_s(log: str, device: str) -> float:
-    """The latest resync of this array, by its kernel's log."""
-    begun, done = (
-        re.findall(pattern.format(device=device), log, re.MULTILINE) for pattern in (BEGUN, DONE)
+    began_s, ended_s = copy_span_s(first.run("dmesg").out)
+    started_s, finished_s = (
+        datetime.fromisoformat(stack.cluster.events(first.name, kind)[-1]["time"]).timestamp()
+        for kind in ("sync_started", "sync_finished")
     )
-    assert begun and len(begun) == len(done), f"not one whole resync of {device} each: {log[-999:]}"
-    return float(done[-1]) - float(begun[-1])
+    return {
+        "windows": sum(one.kind == "sync_moved" for one in ears.heard),
+        "before_ms": 1000 * (began_s - started_s),
+        "after_ms": 1000 * (finished_s - ended_s),
+    }
 
 
-def _pass_s(made: BenchCluster, writer: str) -> float:
-    """All of the latest pass, by the daemon's log."""
-    begun, done = (
-        datetime.fromisoformat(made.events(writer, f"sync_{what}")[-1]["time"])
-        for what in ("started", "finished")
-    )
-    return (done - begun).total_seconds()
+def copy_span_s(log: str) -> tuple[float, float]:
+    """When md first started and last finished a resync, by the guest's wall clock."""
+    ((stamp, wall),) = re.findall(STAMP + r"wall clock (\S+)", log)
+    began = re.findall(STAMP + "md: resync of RAID array", log)
+    done = re.findall(STAMP + r"md: \S+: resync done", log)
+    assert began and done, f"no complete resync in the kernel's log: {log[-999:]}"
+    boot_s = float(wall) - float(stamp)
+    return boot_s + float(began[0]), boot_s + float(done[-1])
 
 
-def table(target: Target, rounds: Sequence[Round]) -> list[Figure]:
-    size_mib, of = target.size_mib, partial(numbers, rounds)
-    part = f"resync, {size_mib} MiB, held {target.hold_ms} ms"
-    speeds = {key: [size_mib / one for one in of(f"{key}_s")] for key in ("ours", "plain", "pass")}
-    pairs = zip(of("ours_s"), of("plain_s"), of("windows"), strict=True)
-    each_ms = [1000 * (ours - plain) / windows for ours, plain, windows in pairs]
-    count = typical("", "", of("windows"), "")
-    ratio = ratios(rounds, "plain_s", of="ours_s")
+def table(rounds: Sequence[Round]) -> list[Figure]:
+    sides = Sides(rounds, f"resync of {SIZE_MIB} MiB")
     return [
-        typical(part, "idle follower", speeds["ours"], "MiB/s"),
-        typical(part, "plain md, same guest", speeds["plain"], "MiB/s"),
-        typical(part, "against plain md", ratio, "ratio", AIM_RATIO, "at_least"),
-        typical(part, "a window costs", each_ms, "ms", note=f"{count.value:g} windows"),
-        typical(part, "the whole pass with its commits", speeds["pass"], "MiB/s"),
+        *sides.ratio("resync_mib_s", PLAIN, AIMS[PLAIN], "at_least"),
+        *sides.ratio("resync_mib_s", CLUSTERED, AIMS[CLUSTERED], "at_least"),
+        *sides.values("resync_mib_s", "speed", "MiB/s"),
+        *sides.values("windows", "windows", ""),
+        *sides.values("before_ms", "before the first copy", "ms"),
+        *sides.values("after_ms", "after the last copy", "ms"),
     ]

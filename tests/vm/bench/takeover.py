@@ -13,7 +13,7 @@ from functools import partial
 from tests.bench.figures import Figure
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import differences
-from tests.vm.bench.cluster import ARRAY, MEMBERS, QUICK, SPAN, BenchCluster, Ears, Run, cluster
+from tests.vm.bench.cluster import ARRAY, MEMBERS, BenchCluster, Ears, Run, cluster
 from tests.vm.bench.rounds import Round, numbers, ratios, typical
 from tests.vm.cluster.harness import timing
 
@@ -21,9 +21,6 @@ NODES = 3
 SIZE_MIB = 96
 SPEED_MIB = 16
 THROTTLE = f"throttling.bps-total={SPEED_MIB << 20}"
-AIM_S = 1.2
-AIM_EVICT_S = 1.0
-"""Of it, by default, are waited until a silent node is evicted (evict_ms)."""
 STEPS = ("writer_changed", "node_evicted", "node_fenced", "sync_started", "sync_moved")
 
 
@@ -37,18 +34,18 @@ class Fencing:
     @property
     def waited_s(self) -> float:
         """How long the settings have the survivors wait before the dead one counts as such."""
-        spans = timing(**{**SPAN, **QUICK, "watchdog_ms": self.watchdog_ms})
-        return (spans.watchdog_fence_ms or spans.evict_ms) / 1000
+        spans = timing(watchdog_ms=self.watchdog_ms)
+        return (spans.watchdog_fence_ms or max(spans.evict_ms, spans.fence_delay_ms)) / 1000
 
 
 AGENT = Fencing("fence agent")
-FENCING = {"agent": AGENT, "watchdog": Fencing("watchdog", 5000)}
+FENCING = {"agent": AGENT, "watchdog": Fencing("watchdog", 10_000)}
 
 
 def measure(fencing: Fencing, run: Run) -> Iterator[Round]:
     rng = random.Random(0)
     slow, ms = THROTTLE, fencing.watchdog_ms
-    with cluster(run, NODES, SIZE_MIB, spans=QUICK, throttle=slow, watchdog_ms=ms) as made:
+    with cluster(run, NODES, SIZE_MIB, throttle=slow, watchdog_ms=ms) as made:
         while True:
             made.make(SIZE_MIB, clean=False)
             reached = made.until_synced_to(rng.randrange(SIZE_MIB // 8, SIZE_MIB // 2) * 2048)
@@ -97,13 +94,11 @@ def table(fencing: Fencing, rounds: Sequence[Round]) -> list[Figure]:
     part, of = f"writer killed, {fencing.name}", partial(numbers, rounds)
     waited_s = fencing.waited_s
     beyond_s = [one - waited_s for one in of("sync_moved_s")]
-    aim_s = None if fencing.watchdog_ms else AIM_S
-    beyond_aim_s = None if fencing.watchdog_ms else AIM_S - AIM_EVICT_S
     windows = "of what was held when it died, at most two windows"
     note = f"{waited_s:.1f} s of it as set"
     return [
-        typical(part, "until another one copies", of("sync_moved_s"), "s", aim_s, note=note),
-        typical(part, "beyond what is set", beyond_s, "s", beyond_aim_s),
+        typical(part, "until another one copies", of("sync_moved_s"), "s", note=note),
+        typical(part, "beyond what is set", beyond_s, "s"),
         *(
             typical(part, f"until {kind.replace('_', ' ')}", of(f"{kind}_s"), "s")
             for kind in STEPS[:-1]

@@ -1,94 +1,86 @@
-"""What a follower feels of a resync: random writes of 4 KiB, one at a time.
-
-One long resync, which is paused for those without it.
-"""
+"""fio's 4 KiB random writes: IOPS on a healthy array, and a follower's stalls during a resync."""
 
 import json
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from functools import partial
+from collections.abc import Sequence
 from typing import Any
 
-from mdcluster.control.verbs import Verb
-from tests.bench.figures import Figure, percentile
-from tests.vm.bench.cluster import ARRAY, BenchCluster, Run, ask, cluster
-from tests.vm.bench.rounds import Round, numbers, ratios, typical
+from tests.bench.figures import Figure
+from tests.vm.bench.cluster import PROGRAM_S
+from tests.vm.bench.rounds import Round
+from tests.vm.bench.sides import Sides
+from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, SYSFS, Stack
+from tests.vm.lab import Guest
 
-SIZE_MIB = 1024
-SECONDS = 3.0
-
-
-@dataclass(frozen=True, slots=True)
-class Speed:
-    """A resync speed limit (kib_s; 0: none) and the targets for a follower's writes under it."""
-
-    name: str
-    kib_s: int
-    longest_aim_ms: float
-    iops_aim: float
-
-
-SPEEDS = {
-    "10": Speed("10 MB/s", 10_000_000 // 1024, 50.0, 0.95),
-    "40": Speed("40 MB/s", 40_000_000 // 1024, 90.0, 0.80),
-    "full": Speed("full speed", 0, 150.0, 0.45),
-}
+ARRAY_MIB = 100 << 10
+SPAN_MIB = 4 << 10
+DEPTHS = (1, 8)
+IOPS_AIM = 0.95
+STALL_MIB = {10: 256, 40: 768}
+"""By resync speed in MB/s: an array size whose resync outlasts fio."""
+STALL_AIM = 0.1
+FIO = (
+    f"fio --output-format=json --filename={DEVICE} --allow_file_create=0 --rw=randwrite --bs=4k "
+    "--direct=1 --ioengine=libaio --time_based --norandommap --thread --disk_util=0 "
+    "--clocksource=clock_gettime"
+)
 
 
-def measure(speed: Speed, run: Run) -> Iterator[Round]:
-    settings = f"[resync]\nspeed_max_kib = {speed.kib_s}\n"
-    with cluster(run, 2, SIZE_MIB, settings) as made:
-        made.make(SIZE_MIB, clean=False)
-        while True:
-            began = _position_sectors(made)
-            busy = _write(made, "busy")
-            moved_mib = (_position_sectors(made) - began) / 2048
-            made.still(Verb.PAUSE)
-            none = _write(made, "none")
-            took_s = (busy["ended_ns"] - busy["began_ns"]) / 1e9
-            yield {
-                **_told("none", none),
-                **_told("busy", busy),
-                "resync_mib_s": moved_mib / took_s,
-            }
-            made.still(Verb.RESUME)
+def _fio(guest: Guest, options: str) -> list[dict[str, Any]]:
+    report = json.loads(guest.run(f"{FIO} {options}", timeout_s=PROGRAM_S).out)
+    return [job["write"] for job in report["jobs"]]
 
 
-def _write(made: BenchCluster, seed: str) -> dict[str, Any]:
-    follower = made.lab[made.followers()[0]]
-    orders = {"device": f"/dev/md/{ARRAY}", "seed": seed, "seconds": SECONDS}
-    return ask(follower, "writes", json.dumps(orders))
+def measure_iops(stack: Stack) -> dict[str, float]:
+    """On the first guest: the writer's daemon uses more CPU than a follower's."""
+    stack.create(ARRAY_MIB, clean=True)
+    stack.wait_running()
+    jobs = " ".join(f"--name=depth{depth} --iodepth={depth} --stonewall" for depth in DEPTHS)
+    results = _fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=4 {jobs}")
+    stack.destroy()
+    return {f"depth{depth}_iops": job["iops"] for depth, job in zip(DEPTHS, results, strict=True)}
 
 
-def _position_sectors(made: BenchCluster) -> int:
-    """How far the resync is; AssertionError if it is over: then there is nothing to measure."""
-    now = made.detail().sync
-    assert now is not None, "the array is in sync too soon: fewer rounds, or more of SIZE_MIB"
-    return now.position_sectors
+def iops_table(rounds: Sequence[Round]) -> list[Figure]:
+    lines = []
+    for depth in DEPTHS:
+        sides, key = Sides(rounds, f"random writes, depth {depth}"), f"depth{depth}_iops"
+        lines += sides.ratio(key, PLAIN, IOPS_AIM, "at_least") + sides.values(key, "IOPS", "/s")
+    return lines
 
 
-def _told(which: str, answer: dict[str, Any]) -> dict[str, float]:
-    took_ms = [us / 1000 for us in answer["took_us"]]
-    seconds = (answer["ended_ns"] - answer["began_ns"]) / 1e9
-    return {
-        f"{which}_iops": len(took_ms) / seconds,
-        f"{which}_p99_ms": percentile(took_ms, 0.99),
-        f"{which}_longest_ms": max(took_ms),
-    }
+def measure_stall(stack: Stack) -> dict[str, float]:
+    first, follower = stack.lab.guests
+    follower.run("fio --version")  # loads its libraries before the resync starts
+    found = {}
+    for speed, size_mib in STALL_MIB.items():
+        stack.create(size_mib, clean=False, speed_kib=speed * 10**6 // 1024)
+        stack.wait_running()
+        began_s, began_mb = _read_mb(first)
+        (job,) = _fio(follower, "--runtime=7 --name=stall")
+        ended_s, ended_mb = _read_mb(first)
+        stack.destroy()
+        found |= {
+            f"at{speed}_longest_ms": job["lat_ns"]["max"] / 1e6,
+            f"at{speed}_iops": job["iops"],
+            f"at{speed}_mb_s": (ended_mb - began_mb) / (ended_s - began_s),
+        }
+    return found
 
 
-def table(speed: Speed, rounds: Sequence[Round]) -> list[Figure]:
-    part, of = f"resync at {speed.name}", partial(numbers, rounds)
-    real = typical(part, "", of("resync_mib_s"), "MiB/s")
-    note = f"resync at {real.value:.1f} MiB/s"
-    iops = ratios(rounds, "busy_iops", of="none_iops")
-    longest = of("busy_longest_ms")
-    return [
-        typical(part, "follower's IOPS", of("busy_iops"), "/s", note=note),
-        typical(part, "without resync", of("none_iops"), "/s"),
-        typical(part, "IOPS against none", iops, "ratio", speed.iops_aim, "at_least"),
-        typical(part, "a write, p99", of("busy_p99_ms"), "ms"),
-        typical(part, "without resync", of("none_p99_ms"), "ms"),
-        typical(part, "longest write", longest, "ms", speed.longest_aim_ms),
-        typical(part, "without resync", of("none_longest_ms"), "ms"),
-    ]
+def _read_mb(guest: Guest) -> tuple[float, float]:
+    """The guest's uptime, and how much it has read from the members."""
+    uptime, *stats = guest.run(f"cat /proc/uptime {SYSFS}/dev-*/block/stat").lines
+    return float(uptime.split()[0]), sum(int(line.split()[2]) for line in stats) * 512 / 1e6
+
+
+def stall_table(rounds: Sequence[Round]) -> list[Figure]:
+    lines = []
+    for speed in STALL_MIB:
+        sides = Sides(rounds, f"follower's writes, {speed} MB/s")
+        lines += [
+            *sides.ratio(f"at{speed}_longest_ms", CLUSTERED, STALL_AIM, "at_most"),
+            *sides.values(f"at{speed}_longest_ms", "longest write", "ms"),
+            *sides.values(f"at{speed}_iops", "IOPS", "/s"),
+            *sides.values(f"at{speed}_mb_s", "actual resync speed", "MB/s"),
+        ]
+    return lines

@@ -13,6 +13,13 @@ until corosync-quorumtool -s | grep -q 'Quorate: *Yes'; do sleep 1; done
 dlm_controld -f 0 -q 0 -s 0
 until [ "$(ls /sys/kernel/config/dlm/cluster/comms | wc -l)" = 2 ]; do sleep 1; done
 """
+STOP = """
+for file in /run/dlm_controld/dlm_controld.pid /run/corosync.pid; do
+    pid=$(cat $file)
+    kill $pid
+    while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.2; done
+done
+"""
 
 
 def start_stack(lab: Lab) -> None:
@@ -31,6 +38,10 @@ def start_stack(lab: Lab) -> None:
         guest.run(["sh", "-ec", START], timeout_s=LIMIT_S)
 
     lab.each(start)
+
+
+def stop_stack(lab: Lab) -> None:
+    lab.each(lambda guest: guest.run(["sh", "-ec", STOP], timeout_s=LIMIT_S))
 
 
 def create(lab: Lab, name: str, members: str, options: str) -> None:

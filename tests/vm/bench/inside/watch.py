@@ -12,21 +12,24 @@ import select
 import sys
 import time
 
-LOOK_MS = 20
+LOOK_MS = 200
+QUIET_S = 1.5
 
 
 def main(path: str, word: str) -> None:
     file = os.open(path, os.O_RDONLY)
     poller = select.poll()
     poller.register(file, select.POLLPRI | select.POLLERR)
-    _tell("armed_ns")
+    _tell("armed_ns", time.monotonic_ns())
     while word not in os.pread(file, 256, 0).decode().replace(",", " ").split():
         poller.poll(LOOK_MS)
-    _tell("at_ns")
+    at_ns = time.monotonic_ns()
+    time.sleep(QUIET_S)  # printing and exiting would take the CPU from what is measured
+    _tell("at_ns", at_ns)
 
 
-def _tell(what: str) -> None:
-    print(json.dumps({what: time.monotonic_ns()}), flush=True)
+def _tell(what: str, time_ns: int) -> None:
+    print(json.dumps({what: time_ns}), flush=True)
 
 
 if __name__ == "__main__":

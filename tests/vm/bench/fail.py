@@ -1,0 +1,58 @@
+"""`--fail` on a follower, from the command's exec until the member is faulty in every guest.
+
+A watcher in each guest waits for md's notification of the member's `state`. The guests' clocks
+are compared with the host's just before.
+"""
+
+from collections.abc import Sequence
+from statistics import median
+
+from tests.bench.figures import Figure
+from tests.vm.bench import clocks
+from tests.vm.bench.cluster import Watcher, ask
+from tests.vm.bench.rounds import Round
+from tests.vm.bench.sides import Sides
+from tests.vm.bench.stacks import CLUSTERED, DEVICE, SYSFS, Stack
+from tests.vm.lab import Guest
+
+AIM = 0.5
+SIZE_MIB = 128
+SAMPLES = 3
+FAILED = "/dev/mapper/d2"
+
+
+def measure(stack: Stack) -> dict[str, float]:
+    """Medians, as the first sample runs with cold caches."""
+    samples = [_sample(stack) for _ in range(SAMPLES)]
+    return {key: median(one[key] for one in samples) for key in samples[0]}
+
+
+def _sample(stack: Stack) -> dict[str, float]:
+    lab = stack.lab
+    stack.create(SIZE_MIB, clean=True)
+    stack.wait_running()
+    watchers = lab.each(_watch)
+    clock = [clocks.compare(guest) for guest in lab.guests]
+    command = ask(lab.guests[1], "timed", stack.tool, DEVICE, "--fail", FAILED)
+    faulty_ns = max(c.on_host_ns(w.at_ns()) for c, w in zip(clock, watchers, strict=True))
+    stack.destroy()
+    return {
+        "faulty_ms": (faulty_ns - clock[1].on_host_ns(command["began_ns"])) / 1e6,
+        "exit_ms": (command["ended_ns"] - command["began_ns"]) / 1e6,
+        "clock_error_ms": sum(one.error_ns for one in clock) / 1e6,
+    }
+
+
+def _watch(guest: Guest) -> Watcher:
+    (state,) = guest.run(f"ls {SYSFS}/dev-$(basename $(readlink -f {FAILED}))/state").lines
+    return Watcher(guest, state, "faulty")
+
+
+def table(rounds: Sequence[Round]) -> list[Figure]:
+    sides = Sides(rounds, "--fail")
+    return [
+        *sides.ratio("faulty_ms", CLUSTERED, AIM, "at_most"),
+        *sides.values("faulty_ms", "until faulty on all guests", "ms"),
+        *sides.values("exit_ms", "until the command exits", "ms"),
+        *sides.values("clock_error_ms", "clock error", "ms"),
+    ]
