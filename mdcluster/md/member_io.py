@@ -1,71 +1,46 @@
-"""One member, opened: reads, writes and flushes in threads of its own, each with a deadline.
+"""One member, opened: reads, writes and flushes in I/O threads, each with a deadline.
 
 Files and block devices are opened with O_DIRECT where that works, since other hosts write to
 a shared disk behind our page cache. A block device is claimed as md does it (O_EXCL): `mount`,
 `mkfs` and `mdadm` on this host find it busy.
 
-Each member has its own bounded pool of threads, so a member that hangs delays nobody else. An
-access that misses its deadline counts as failed; a *write* that returns late is remembered in
-:class:`LateWrites`, by the device it may still land on, until it has returned. The deadline is for
-the device, not for our queue: it counts from when a thread begins the access, and while none does,
-from when the last one moved.
+An access that misses its deadline (see :mod:`mdcluster.md.io_queue`) counts as failed; a *write*
+that returns late is remembered in :class:`LateWrites`, by the device it may still land on, until it
+has returned.
 """
 
 import asyncio
+import ctypes
 import errno
 import fcntl
-import mmap
 import os
 import stat
 import struct
 from collections import Counter
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Any, Final
 
+from mdcluster.md.buffers import aligned, aligned_buffer
 from mdcluster.md.driver import DriverError, Identity
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
+from mdcluster.md.io_queue import THREADS, IoQueue, IoRequest, LateError
+
+__all__ = [
+    "ALIGN_MAX_BYTES", "CLOSE_S", "SECTOR_BYTES", "THREADS", "IoSettings", "LateError",
+    "LateWrites", "MemberIo", "aligned", "aligned_buffer",
+]  # fmt: skip
 
 SECTOR_BYTES: Final = 512
 ALIGN_MAX_BYTES: Final = 4096
-THREADS: Final = 4
-"""Of each member."""
 CLOSE_S: Final = 1.0
 """How long a device that does not answer is waited for when it is closed."""
 _BLKGETSIZE64: Final = 0x80081272
-_T = TypeVar("_T")
-
-
-def aligned_buffer(length_bytes: int) -> memoryview:
-    """Page-aligned zeroed memory, as O_DIRECT wants it. OSError if there is none left."""
-    return memoryview(mmap.mmap(-1, length_bytes))
-
-
-def aligned(data: bytes | bytearray | memoryview) -> memoryview:
-    """The same bytes in page-aligned memory that nobody else changes: data itself if it is a
-    read-only view of a whole `aligned_buffer`."""
-    if isinstance(data, memoryview) and data.readonly:
-        whole = data.obj
-        if isinstance(whole, mmap.mmap) and len(whole) == len(data):
-            return data
-    buffer = aligned_buffer(len(data))
-    buffer[:] = data
-    return buffer
-
-
-class LateError(OSError):
-    """An access missed its deadline."""
-
-    def __init__(self, why: str, path: str, access: "asyncio.Future[Any]") -> None:
-        super().__init__(errno.ETIMEDOUT, why, path)
-        self._access = access
-
-    async def landed(self) -> Any:
-        """What it returns or raises after all, however late."""
-        await asyncio.wait({self._access})
-        return _outcome(self._access, self.filename)
+_PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
+_ZEROES_BYTES: Final = 1 << 20
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class LateWrites:
@@ -110,39 +85,33 @@ class _Opened:
 class MemberIo:
     """An open member. Offsets in sectors from its start; errors are OSError."""
 
-    def __init__(
-        self, path: str, opened: _Opened, pool: ThreadPoolExecutor, settings: IoSettings
-    ) -> None:
+    def __init__(self, path: str, opened: _Opened, settings: IoSettings) -> None:
         self.path = path
         self.size_bytes = opened.size_bytes
         self.align_bytes = opened.align_bytes
         self.identity = opened.identity
         self._fd, self._claim_fd = opened.fd, opened.claim_fd
-        self._pool = pool
         self._settings = settings
-        self._outstanding = 0
-        self._writing: set[asyncio.Future[Any]] = set()
-        self._copying: set[asyncio.Future[Any]] = set()
-        self._moved_s = 0.0  # when a thread last began or ended an access
-        self._given_up = False
+        self.can_punch = True  # until the device says otherwise
+        on_late_write = partial(settings.late.add, self.identity)
+        self._queue = IoQueue(path, settings.deadline_ms, on_late_write, self._close_if_idle)
         self._closing = False
         self._closed: asyncio.Future[None] | None = None
 
     @classmethod
     async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":
         """DriverError if it cannot be opened in time, or a late write may still land on it."""
-        pool = ThreadPoolExecutor(THREADS, thread_name_prefix="md-io")
-        future = asyncio.get_running_loop().run_in_executor(pool, _open, path, read_only, settings)
-        if not await _in_time(future, settings.deadline_ms / 1000):
-            future.add_done_callback(_close_late)
-            pool.shutdown(wait=False)
-            raise DriverError(f"{path}: opening it took longer than {settings.deadline_ms} ms")
+        request = IoRequest(_open, path, read_only, settings)
         try:
-            opened = future.result()
+            opened = await IoQueue(path, settings.deadline_ms).submit(request).future
         except OSError as error:
-            pool.shutdown(wait=False)
+            if request.late is not None:
+                request.late.add_done_callback(_close_late)
+                raise DriverError(
+                    f"{path}: opening it took longer than {settings.deadline_ms} ms"
+                ) from None
             raise DriverError(f"{path}: cannot be opened: {error.strerror or error}") from error
-        member = cls(path, opened, pool, settings)
+        member = cls(path, opened, settings)
         try:
             member.refuse_if_late()
         except DriverError:
@@ -165,14 +134,18 @@ class MemberIo:
 
         After an error it must not be used again: a late read may still change it.
         """
+        await self.start_read(offset_sectors, into, purpose).future
+        return into
 
-        def read() -> memoryview:
-            self._visit(Direction.READ, purpose, offset_sectors, len(into) // SECTOR_BYTES)
-            _check_whole(self._fd, self.size_bytes, self.path)
-            _read_all(self._fd, into, offset_sectors * SECTOR_BYTES, self.path)
-            return into
+    def start_read(
+        self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
+    ) -> IoRequest:
+        """Submit a `read`."""
+        return self._queue.submit(IoRequest(self._read, offset_sectors, into, purpose))
 
-        return await self._run(read)
+    def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
+        self._before(Direction.READ, purpose, offset_sectors, len(into))
+        _read_all(self._fd, into, offset_sectors * SECTOR_BYTES, self.path)
 
     async def write(
         self,
@@ -187,16 +160,52 @@ class MemberIo:
 
         LateError if it misses the deadline; it may still land then.
         """
-        length_sectors = len(data) // SECTOR_BYTES
+        await self.start_write(offset_sectors, data, purpose, durable=durable, check=check).future
 
-        def write() -> None:
-            if check is not None:
-                check()
-            self._visit(Direction.WRITE, purpose, offset_sectors, length_sectors)
-            _check_whole(self._fd, self.size_bytes, self.path)
-            _write_all(self._fd, data, offset_sectors * SECTOR_BYTES, durable, self.path)
+    def start_write(
+        self,
+        offset_sectors: int,
+        data: memoryview,
+        purpose: Purpose = Purpose.DATA,
+        *,
+        durable: bool = False,
+        check: Callable[[], None] | None = None,
+    ) -> IoRequest:
+        """Submit a `write`."""
+        request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
+        request.writes, request.copies = True, purpose is Purpose.COPY
+        return self._queue.submit(request)
 
-        await self._run(write, counted=True, copying=purpose is Purpose.COPY)
+    def _write(
+        self,
+        offset_sectors: int,
+        data: memoryview,
+        purpose: Purpose,
+        durable: bool,
+        check: Callable[[], None] | None,
+    ) -> None:
+        if check is not None:
+            check()
+        self._before(Direction.WRITE, purpose, offset_sectors, len(data))
+        _write_all(self._fd, data, offset_sectors * SECTOR_BYTES, durable, self.path)
+
+    def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
+        """Submit a write of zeros that frees the space if the device can."""
+        request = IoRequest(self._punch, offset_sectors, length_sectors * SECTOR_BYTES)
+        request.writes = True
+        return self._queue.submit(request)
+
+    def _punch(self, offset_sectors: int, length_bytes: int) -> None:
+        self._before(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
+        offset_bytes = offset_sectors * SECTOR_BYTES
+        error = _punch_hole(self._fd, offset_bytes, length_bytes)
+        if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
+            self.can_punch = False
+        if error:  # the other members may have their holes already
+            zeroes = aligned_buffer(_ZEROES_BYTES)
+            for done in range(0, length_bytes, _ZEROES_BYTES):
+                part = zeroes[: length_bytes - done]
+                _write_all(self._fd, part, offset_bytes + done, False, self.path)
 
     async def flush(self, purpose: Purpose = Purpose.DATA) -> None:
         """fdatasync: all that was written before is on stable storage."""
@@ -205,27 +214,24 @@ class MemberIo:
             self._visit(Direction.FLUSH, purpose, 0, 0)
             os.fdatasync(self._fd)
 
-        await self._run(flush)
+        await self._queue.submit(IoRequest(flush)).future
 
     @property
     def writes_in_flight(self) -> int:
         """Writes that have not returned, late ones included."""
-        return len(self._writing)
+        return sum(request.writes for request in self._queue.outstanding)
 
     async def writes_returned(self) -> None:
         """Wait, however long, until none of the writes issued can still land."""
-        while self._writing:
-            await asyncio.wait(set(self._writing))
+        await self._queue.returned(lambda request: request.writes)
 
     async def copies_returned(self) -> None:
         """Wait, however long, until no copying write is outstanding, late ones included."""
-        while self._copying:
-            await asyncio.wait(set(self._copying))
+        await self._queue.returned(lambda request: request.copies)
 
     def give_up(self) -> None:
         """No more accesses: also those end with an error that no thread has begun yet."""
-        self._given_up = True
-        self._pool.shutdown(wait=False, cancel_futures=True)
+        self._queue.give_up()
 
     async def close(self) -> None:
         """No more accesses; the device is closed once the last one outstanding has returned."""
@@ -243,82 +249,18 @@ class MemberIo:
         if faults is not None:
             faults.visit(Access(self.path, direction, purpose, offset, offset + length))
 
-    async def _run(
-        self, call: Callable[[], _T], *, counted: bool = False, copying: bool = False
-    ) -> _T:
-        if self._given_up:
-            raise _given_up(self.path)
-        loop = asyncio.get_running_loop()
-        begun_s: float | None = None
-
-        def access() -> _T:
-            nonlocal begun_s
-            begun_s = self._moved_s = loop.time()
-            try:
-                return call()
-            finally:
-                self._moved_s = loop.time()
-
-        future = loop.run_in_executor(self._pool, access)
-        self._outstanding += 1
-
-        def returned(done: "asyncio.Future[_T]") -> None:
-            self._outstanding -= 1
-            if not done.cancelled():
-                done.exception()  # seen, even if nobody waits for it any more
-            self._close_if_idle()
-
-        future.add_done_callback(returned)
-        if counted:
-            self._writing.add(future)
-            future.add_done_callback(self._writing.discard)
-        if copying:
-            self._copying.add(future)
-            future.add_done_callback(self._copying.discard)
-        deadline_ms = self._settings.deadline_ms
-        if await _in_time(
-            future, deadline_ms / 1000, lambda: self._moved_s if begun_s is None else begun_s
-        ):
-            return _outcome(future, self.path)
-        if counted:
-            self._settings.late.add(self.identity, future)
-        raise LateError(f"no answer within {deadline_ms} ms", self.path, future)
+    def _before(
+        self, direction: Direction, purpose: Purpose, offset_sectors: int, length_bytes: int
+    ) -> None:
+        if self._settings.faults is not None:
+            self._visit(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
+        if self.identity[0]:  # an image file
+            _check_whole(self._fd, self.size_bytes, self.path)
 
     def _close_if_idle(self) -> None:
-        if self._closing and not self._outstanding and self._fd >= 0:
+        if self._closing and not self._queue.outstanding and self._fd >= 0:
             fd, self._fd = self._fd, -1
             self._closed = _close(fd)
-
-
-async def _in_time(
-    future: "asyncio.Future[Any]", deadline_s: float, since_s: Callable[[], float] = lambda: 0.0
-) -> bool:
-    """Whether it is done in time, counted from now or from a later `since_s`. Time in which this
-    process itself stood still does not count."""
-    loop = asyncio.get_running_loop()
-    from_s = loop.time()
-    while True:
-        due_s = from_s + deadline_s
-        done, _ = await asyncio.wait({future}, timeout=due_s - loop.time())
-        if done:
-            return True
-        if loop.time() - due_s >= deadline_s / 4:
-            from_s = loop.time()
-        elif since_s() > from_s:
-            from_s = since_s()
-        else:
-            return False
-
-
-def _outcome(access: "asyncio.Future[_T]", path: str) -> _T:
-    """Of one that is done. Cancelled was the access, not whoever waits for it."""
-    if access.cancelled():
-        raise _given_up(path)
-    return access.result()
-
-
-def _given_up(path: str) -> OSError:
-    return OSError(errno.ENODEV, "the member is no longer in use", path)
 
 
 def _close_late(future: "asyncio.Future[_Opened]") -> None:
@@ -338,10 +280,7 @@ def _close(fd: int) -> "asyncio.Future[None]":
         with suppress(OSError):  # it is closed all the same
             os.close(fd)
 
-    pool = ThreadPoolExecutor(1, thread_name_prefix="md-close")
-    closed = asyncio.get_running_loop().run_in_executor(pool, close)
-    pool.shutdown(wait=False)
-    return closed
+    return IoQueue(f"descriptor {fd}", int(CLOSE_S * 1000)).submit(IoRequest(close)).future
 
 
 def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
@@ -449,3 +388,10 @@ def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path
         if count == 0:
             raise OSError(errno.EIO, f"short write at byte {offset_bytes + done}", path)
         done += count
+
+
+def _punch_hole(fd: int, offset_bytes: int, length_bytes: int) -> int:
+    """0 or an errno. Unlike BLKDISCARD, this guarantees zeros on a block device too."""
+    fallocate = getattr(_LIBC, "fallocate64", _LIBC.fallocate)
+    failed = fallocate(fd, _PUNCH_HOLE, ctypes.c_int64(offset_bytes), ctypes.c_int64(length_bytes))
+    return ctypes.get_errno() if failed else 0

@@ -22,11 +22,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.md.buffers import pooled_buffer
 from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
 from mdcluster.md.embedded.members import Attached, MemberSet
-from mdcluster.md.embedded.writes import Ticket, Writes
+from mdcluster.md.embedded.writes import Writes
 from mdcluster.md.faults import Purpose
+from mdcluster.md.io_queue import IoGroup, IoRequest
 from mdcluster.md.member_io import SECTOR_BYTES, aligned, aligned_buffer
 from mdcluster.md.raid import Copy, Geometry, Piece, geometry_of
 from mdcluster.metadata.bitmap import union
@@ -34,6 +36,10 @@ from mdcluster.metadata.slot import bits_of, has_head
 
 _LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
+_TRIM_STEP_SECTORS = 32768  # short, because suspending a range waits for the step in flight
+_TRIM_CHUNKS = 16  # bits that a long trim sets with one bitmap write
+_Submit = Callable[[Attached, int, Piece], IoRequest]
+"""Starts the write of a piece at a sector of a member."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +113,7 @@ class EmbeddedArray:
         pieces = list(self.geometry.pieces(lo, hi))
         if len(pieces) == 1:
             return await self._read_piece(pieces[0])
-        result = aligned_buffer(length_bytes)
+        result = pooled_buffer(length_bytes)
 
         async def read_into(piece: Piece) -> None:
             at = (piece.lo_sectors - lo) * SECTOR_BYTES
@@ -128,19 +134,14 @@ class EmbeddedArray:
     ) -> None:
         """Write whole blocks; returns when it may be acknowledged."""
         lo, hi = self._sectors(offset_bytes, len(data))
-        if self.read_only:
-            raise OSError(errno.EROFS, "the array is read-only on this node")
-        ticket = await self.writes.enter(lo, hi)
-        try:
-            self._sectors(offset_bytes, len(data))  # the array may have shrunk meanwhile
-            if not wanted():  # others may have written here since, on this node or another
-                raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
-            await self._write(ticket, data, fua)
-        except asyncio.CancelledError:
-            self._torn = True
-            raise
-        finally:
-            self.writes.leave(ticket)
+        buffer = aligned(data)
+
+        def submit(member: Attached, at: int, piece: Piece) -> IoRequest:
+            first, end = piece.lo_sectors - lo, piece.hi_sectors - lo
+            part = buffer[first * SECTOR_BYTES : end * SECTOR_BYTES]
+            return member.io.start_write(at, part, durable=fua)
+
+        await self._write(lo, hi, hi, submit, wanted)
 
     async def flush(self) -> None:
         """Make what was acknowledged durable on all members."""
@@ -150,8 +151,23 @@ class EmbeddedArray:
             await self.writes.released()
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
-        """A hint that is not taken: what the members hold stays equal."""
-        self._sectors(offset_bytes, length_bytes)
+        """Punch a hole into every copy. Ignored once a member has shown that it cannot."""
+        await self.discard(offset_bytes, length_bytes, lambda: True)
+
+    async def discard(
+        self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
+    ) -> None:
+        """`trim` for as long as it is `wanted`. Each step follows the rules of a write."""
+        lo, end = self._sectors(offset_bytes, length_bytes)
+
+        def submit(member: Attached, at: int, piece: Piece) -> IoRequest:
+            return member.io.start_punch(at, piece.length_sectors)
+
+        while lo < end and all(m.io.can_punch for m in self.members if not m.failed):
+            hi = min(end, _next_multiple(lo, _TRIM_STEP_SECTORS))
+            dirty_hi = min(end, _next_multiple(hi - 1, _TRIM_CHUNKS * self.bitmap.chunk_sectors))
+            await self._write(lo, hi, dirty_hi, submit, wanted)
+            lo = hi
 
     def _sectors(self, offset_bytes: int, length_bytes: int) -> tuple[int, int]:
         if offset_bytes % self.align_bytes or length_bytes % self.align_bytes or length_bytes <= 0:
@@ -162,36 +178,58 @@ class EmbeddedArray:
 
     # --- writing ---------------------------------------------------------------------------
 
-    async def _write(self, ticket: Ticket, data: memoryview | bytes, fua: bool) -> None:
-        chunks = range(0)
-        if self.has_bitmap:
-            chunks = await self.bitmap.begin(ticket.lo_sectors, ticket.hi_sectors)
-        everywhere = False
+    async def _write(
+        self, lo: int, hi: int, dirty_hi: int, submit: _Submit, wanted: Callable[[], bool]
+    ) -> None:
+        """Admit a write to [lo, hi), set the bits of [lo, dirty_hi), then write every copy."""
+        if self.read_only:
+            raise OSError(errno.EROFS, "the array is read-only on this node")
+        ticket = await self.writes.enter(lo, hi)
+        chunks, everywhere = None, False
         try:
-            buffer = aligned(data)
-            missed = False
-            for batch in _batches(self.geometry.pieces(ticket.lo_sectors, ticket.hi_sectors)):
-                parts = [
-                    (p, buffer[(p.lo_sectors - ticket.lo_sectors) * SECTOR_BYTES :]) for p in batch
-                ]
-                results = await asyncio.gather(
-                    *(self._write_piece(p, part, fua) for p, part in parts),
-                    return_exceptions=True,
-                )
-                missed = missed or not all(_unless_failed(results))
-            everywhere = not missed
+            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # the array has shrunk meanwhile
+                raise OSError(errno.EINVAL, "beyond the end of the array")
+            if not wanted():  # others may have written here since, on this node or another
+                raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
+            if self.has_bitmap:
+                chunks = await self.bitmap.begin(lo, dirty_hi)
+            pieces = list(self.geometry.pieces(lo, hi))
+            if len(pieces) == 1:
+                everywhere = await self._write_piece(pieces[0], submit)
+            else:
+                everywhere = await self._write_pieces(pieces, submit)
             await self.writes.released(ticket)
+        except asyncio.CancelledError:
+            self._torn = True
+            raise
         finally:
+            self.writes.leave(ticket)
             if chunks:
                 self.bitmap.end(chunks, everywhere=everywhere)
 
-    async def _write_piece(self, piece: Piece, data: memoryview, fua: bool) -> bool:
+    async def _write_pieces(self, pieces: list[Piece], submit: _Submit) -> bool:
+        everywhere = True
+        for batch in _batches(pieces):
+            results = await asyncio.gather(
+                *(self._write_piece(piece, submit) for piece in batch), return_exceptions=True
+            )
+            everywhere &= all(_unless_failed(results))
+        return everywhere
+
+    async def _write_piece(self, piece: Piece, submit: _Submit) -> bool:
         """False if a role has missed it; OSError if no good member has it, or one that lacks it
         stays in use for the last copy of other data: then other nodes read that one, too."""
-        part = data[: piece.length_sectors * SECTOR_BYTES]
         members = [(m, copy) for copy in piece.copies for m in self.members.of_role(copy.role)]
+        requests = [submit(m, m.at(copy), piece) for m, copy in members]
+        if requests and await IoGroup(requests).succeeded:
+            for member, _ in members:
+                if member.readable:
+                    return len({copy.role for _, copy in members}) == len(piece.copies)
         done = await asyncio.gather(
-            *(self._write_member(m, m.at(copy), part, durable=fua) for m, copy in members)
+            *(
+                self._took(m, request, f"data write of sector {m.at(copy)}")
+                for (m, copy), request in zip(members, requests, strict=True)
+            )
         )
         took = [m for (m, _), ok in zip(members, done, strict=True) if ok]
         if not any(member.readable for member in took):
@@ -205,21 +243,9 @@ class EmbeddedArray:
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
 
-    async def _write_member(
-        self,
-        member: Attached,
-        at: int,
-        data: memoryview,
-        *,
-        durable: bool,
-        purpose: Purpose = Purpose.DATA,
-    ) -> bool:
-        """Whether the member took it."""
-        if member.failed:
-            return False
-        writing = member.io.write(at, data, purpose, durable=durable)
+    async def _took(self, member: Attached, write: IoRequest, what: str) -> bool:
         try:
-            await self.members.tried(member, writing, f"{purpose} write of sector {at}")
+            await self.members.tried(member, write.future, what)
         except OSError:
             return False
         return True
@@ -251,15 +277,16 @@ class EmbeddedArray:
         tried: set[DeviceId] = set()
         while (found := self.choose(piece, tried)) is not None:
             member, copy = found
-            buffer = aligned_buffer(piece.length_sectors * SECTOR_BYTES)  # no fault of the member
+            buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)  # no fault of the member
             self._retrying += bool(tried)
-            reading = member.io.read(member.at(copy), buffer)
+            at = member.at(copy)
+            reading = member.io.start_read(at, buffer).future
             try:
-                return await self.members.tried(
-                    member, reading, f"read of sector {member.at(copy)}"
-                )
+                await self.members.tried(member, reading, f"read of sector {at}")
             except OSError:
                 pass  # reported; another member may have it
+            else:
+                return buffer
             finally:
                 self._retrying -= bool(tried)
                 tried.add(member.entry.device)
@@ -406,10 +433,11 @@ class EmbeddedArray:
     async def _write_slot(self, offset_bytes: int, content: bytes) -> None:
         data = aligned(content)
         at = self.slot_offset_sectors + offset_bytes // SECTOR_BYTES
+        what = f"bitmap write of sector {at}"
         members = [m for m in self.members if m.role >= 0 and not m.failed]
         done = await asyncio.gather(
             *(
-                self._write_member(m, at, data, durable=True, purpose=Purpose.BITMAP)
+                self._took(m, m.io.start_write(at, data, Purpose.BITMAP, durable=True), what)
                 for m in members
             )
         )
@@ -460,6 +488,10 @@ class EmbeddedArray:
         except OSError:
             return False
         return not missed and not self.members.degraded and not self.members.failure_pending
+
+
+def _next_multiple(number: int, step: int) -> int:
+    return (number // step + 1) * step
 
 
 def _unless_failed(results: Iterable[bool | BaseException]) -> list[bool]:

@@ -31,13 +31,15 @@ class _Signal:
     """Wakes all who wait for it at that moment."""
 
     def __init__(self) -> None:
-        self._given = asyncio.Event()
+        self._given: asyncio.Event | None = None
 
     def give(self) -> None:
-        self._given.set()
-        self._given = asyncio.Event()
+        if self._given is not None:
+            self._given.set()
+            self._given = None
 
     async def wait(self) -> None:
+        self._given = self._given or asyncio.Event()
         await self._given.wait()
 
 
@@ -101,7 +103,10 @@ class Writes:
 
     def meets(self, lo_sectors: int, hi_sectors: int) -> bool:
         """Whether a write in flight has a sector in [lo, hi)."""
-        return any(ticket.overlaps(lo_sectors, hi_sectors) for ticket in self._in_flight)
+        for ticket in self._in_flight:  # runs for every request: no generator, no calls
+            if ticket.lo_sectors < hi_sectors and lo_sectors < ticket.hi_sectors:
+                return True
+        return False
 
     async def drain(self, lo_sectors: int = 0, hi_sectors: int | None = None) -> None:
         """Wait for the writes in flight now (that overlap [lo, hi)), except the held ones."""

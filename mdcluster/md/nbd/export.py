@@ -10,14 +10,13 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 from mdcluster.md.member_io import aligned_buffer
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.protocol import (
     BlockSizes,
     Command,
-    CommandFlag,
     Export,
     ExportFlag,
     HandshakeFlag,
@@ -79,6 +78,17 @@ class BlockBackend(Protocol):
         ...
 
 
+@runtime_checkable
+class DiscardingBackend(Protocol):
+    """A backend whose trim changes data, and so must end with its client as a write does."""
+
+    async def discard(
+        self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
+    ) -> None:
+        """Called in place of `trim`."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class NbdExport:
     """A backend under a name. `align_bytes`, a power of two, is its smallest block."""
@@ -118,7 +128,7 @@ class NbdExport:
         if error:
             raise OSError(error, os.strerror(error))
         offset_bytes, length_bytes = request.offset_bytes, request.length_bytes
-        fua = bool(request.flags & CommandFlag.FUA)
+        fua = bool(request.flags & proto.FUA)
         if request.command == Command.FLUSH:
             await backend.flush()
         elif length_bytes == 0:
@@ -130,7 +140,10 @@ class NbdExport:
         elif request.command == Command.WRITE_ZEROES:
             await self._write_zeroes(offset_bytes, length_bytes, fua=fua, wanted=wanted)
         else:
-            await backend.trim(offset_bytes, length_bytes)
+            if isinstance(backend, DiscardingBackend):
+                await backend.discard(offset_bytes, length_bytes, wanted)
+            else:
+                await backend.trim(offset_bytes, length_bytes)
             if fua:
                 await backend.flush()
         return b""

@@ -160,7 +160,7 @@ class Reply:
 
     def pack(self) -> bytes:
         """16 bytes as they go on the wire."""
-        return _REPLY.pack(_REPLY_MAGIC, self.error, self.cookie)
+        return encode_reply(self.cookie, self.error)
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +228,11 @@ def decode_request(data: bytes | memoryview) -> Request:
     magic, flags, command, cookie, offset_bytes, length_bytes = _REQUEST.unpack(data)
     _check_magic(magic, _REQUEST_MAGIC, "request")
     return Request(command, cookie, offset_bytes, length_bytes, flags)
+
+
+def encode_reply(cookie: int, error: int) -> bytes:
+    """The 16 bytes of a simple reply."""
+    return _REPLY.pack(_REPLY_MAGIC, error, cookie)
 
 
 def decode_reply(data: bytes | memoryview) -> Reply:
@@ -371,16 +376,14 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
     for a write and EINVAL for a read or trim beyond the end, EINVAL for all that makes no sense.
     """
     command, length_bytes = request.command, request.length_bytes
-    allowed = CommandFlag.FUA
-    if command == Command.WRITE_ZEROES:
-        allowed |= CommandFlag.NO_HOLE
-    if command not in _SERVED or request.flags & ~int(allowed):
+    allowed = _ALLOWED_FLAGS.get(command)
+    if allowed is None or request.flags & ~allowed:
         return errno.EINVAL
     if command == Command.FLUSH:
         return errno.EINVAL if request.offset_bytes or length_bytes else 0
-    if command != Command.READ and read_only:
+    if read_only and command != Command.READ:
         return errno.EPERM
-    if command == Command.READ and length_bytes > PAYLOAD_MAX_BYTES:
+    if length_bytes > PAYLOAD_MAX_BYTES and command == Command.READ:
         return errno.EINVAL
     if request.offset_bytes + length_bytes > size_bytes:
         return errno.ENOSPC if command in _GROWING else errno.EINVAL
@@ -389,7 +392,14 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
     return 0
 
 
-_SERVED: Final = frozenset(Command) - {Command.DISCONNECT}
+FUA: Final = int(CommandFlag.FUA)  # IntFlag arithmetic is too slow for every request
+_ALLOWED_FLAGS: Final[dict[int, int]] = {
+    Command.READ: FUA,
+    Command.WRITE: FUA,
+    Command.FLUSH: FUA,
+    Command.TRIM: FUA,
+    Command.WRITE_ZEROES: FUA | int(CommandFlag.NO_HOLE),
+}
 _GROWING: Final = frozenset({Command.WRITE, Command.WRITE_ZEROES})
 
 

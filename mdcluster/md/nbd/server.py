@@ -17,6 +17,7 @@ all it asks for. What clients may rely on:
 
 import asyncio
 import errno
+import itertools
 import logging
 import socket
 import stat
@@ -24,15 +25,15 @@ import struct
 from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 from mdcluster.errors import MdclusterError
-from mdcluster.md.member_io import aligned_buffer
+from mdcluster.md.buffers import pooled_buffer
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.export import BlockBackend, NbdExport, Negotiation
-from mdcluster.md.nbd.protocol import Command, NbdError, NbdProtocolError, Reply, Request
+from mdcluster.md.nbd.protocol import Command, NbdError, NbdProtocolError, Request
+from mdcluster.md.nbd.replies import ReplyQueue
 from mdcluster.md.nbd.socket import StreamSocket
 
 __all__ = ["BlockBackend", "NbdLimits", "NbdServer", "NbdServerError"]
@@ -40,6 +41,7 @@ __all__ = ["BlockBackend", "NbdLimits", "NbdServer", "NbdServerError"]
 _LOG = logging.getLogger(__name__)
 _ACCEPT_PAUSE_S: Final = 0.5
 _CANCEL_S: Final = 1.0
+_NO_PAYLOAD: Final = memoryview(b"")
 
 
 class NbdServerError(NbdError):
@@ -72,15 +74,19 @@ class _Budget:
         self._payload_bytes = 0
         self._freed = asyncio.Event()
 
-    async def take(self, payload_bytes: int) -> None:
-        while (
+    def take(self, payload_bytes: int) -> bool:
+        if (
             self._requests >= self._limits.requests_max
             or self._payload_bytes + payload_bytes > self._limits.payload_max_bytes
         ):
-            self._freed.clear()
-            await self._freed.wait()
+            return False
         self._requests += 1
         self._payload_bytes += payload_bytes
+        return True
+
+    async def freed(self) -> None:
+        self._freed.clear()
+        await self._freed.wait()
 
     def give_back(self, payload_bytes: int) -> None:
         self._requests -= 1
@@ -97,7 +103,8 @@ class _Connection:
         self._stream = StreamSocket(sock)
         self._peer = _peer_of(sock)
         self._budget = _Budget(limits)
-        self._requests: set[asyncio.Task[None]] = set()
+        self._replies = ReplyQueue(sock, self._budget.give_back, self._send_failed)
+        self._requests: dict[int, asyncio.Task[None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._ending = False
 
@@ -107,9 +114,11 @@ class _Connection:
             if not self._ending:
                 self._reader = asyncio.create_task(self._read())
                 await asyncio.wait([self._reader])
-            while self._requests:
-                await asyncio.wait(self._requests)
+            if self._requests:
+                await asyncio.wait(self._requests.values())
+            await self._replies.empty.wait()
         finally:
+            self._replies.drop()
             self._stream.close()
         if self._reader is not None and not self._reader.cancelled():
             self._reader.result()  # a bug in here is for the server to report
@@ -123,7 +132,8 @@ class _Connection:
     def cancel(self) -> None:
         """Give up what is in flight; its client sees the connection end."""
         self._stream.shutdown()
-        for task in self._requests:
+        self._replies.drop()
+        for task in self._requests.values():
             task.cancel()
 
     async def _read(self) -> None:
@@ -148,27 +158,34 @@ class _Connection:
         self._stream.shutdown()
 
     async def _read_requests(self) -> None:
-        while True:
-            request = proto.decode_request(await self._stream.receive(proto.REQUEST_BYTES))
+        stream, loop = self._stream, asyncio.get_running_loop()
+        for number in itertools.count():
+            header = stream.take(proto.REQUEST_BYTES) or await stream.receive(proto.REQUEST_BYTES)
+            request = proto.decode_request(header)
             if request.command == Command.DISCONNECT:
                 return
-            in_flight_bytes = _in_flight_bytes(request)
-            await self._budget.take(in_flight_bytes)
-            payload = await self._receive_payload(request)
-            task = asyncio.create_task(self._answer(request, payload))
-            self._requests.add(task)
-            task.add_done_callback(partial(self._answered, in_flight_bytes))
+            cost_bytes = _in_flight_bytes(request)
+            while not self._budget.take(cost_bytes):
+                await self._budget.freed()
+            payload = _NO_PAYLOAD
+            if cost_bytes and request.command == Command.WRITE:
+                payload = await self._receive_payload(cost_bytes)
+            answer = self._answer(number, request, payload, cost_bytes)
+            self._requests[number] = loop.create_task(answer)
             del payload  # nothing but the request may hold what its budget pays for
 
-    async def _receive_payload(self, request: Request) -> memoryview:
+    async def _receive_payload(self, length_bytes: int) -> memoryview:
         """In memory that members are written from: a copy of many at once would take long."""
-        if not request.payload_bytes:
-            return memoryview(b"")
-        payload = aligned_buffer(request.payload_bytes)
-        await self._stream.receive_into(payload)
+        payload = pooled_buffer(length_bytes)
+        if ahead := self._stream.take(length_bytes):
+            payload[:] = ahead
+        else:
+            await self._stream.receive_into(payload)
         return payload.toreadonly()
 
-    async def _answer(self, request: Request, payload: memoryview) -> None:
+    async def _answer(
+        self, number: int, request: Request, payload: memoryview, cost_bytes: int
+    ) -> None:
         data: bytes | memoryview = b""
         error = 0
         try:
@@ -179,19 +196,19 @@ class _Connection:
         except MdclusterError as failure:
             error = errno.EIO
             _LOG.warning("NBD %s: %s failed: %s", self._export.name, request, failure)
-        try:
-            await self._stream.send(Reply(request.cookie, error).pack(), data)
-        except OSError as failure:
-            _LOG.debug("NBD %s: %s disconnected: %s", self._export.name, self._peer, failure)
+        except Exception:  # noqa: BLE001 - a bug ends only its connection
+            _LOG.exception("NBD %s: internal error in a request of %s; dropping its connection",
+                           self._export.name, self._peer)  # fmt: skip
             self._stream.shutdown()
+            error = errno.EIO
+        finally:
+            del self._requests[number]
+        header = proto.encode_reply(request.cookie, error)
+        self._replies.put(header, data, cost_bytes, more=bool(self._requests))
 
-    def _answered(self, in_flight_bytes: int, task: asyncio.Task[None]) -> None:
-        self._requests.discard(task)
-        self._budget.give_back(in_flight_bytes)
-        if not task.cancelled() and (failure := task.exception()) is not None:
-            _LOG.error("NBD %s: internal error in a request of %s; dropping its connection",
-                       self._export.name, self._peer, exc_info=failure)  # fmt: skip
-            self._stream.shutdown()
+    def _send_failed(self, failure: OSError) -> None:
+        _LOG.debug("NBD %s: %s disconnected: %s", self._export.name, self._peer, failure)
+        self._stream.shutdown()
 
 
 class NbdServer:

@@ -11,8 +11,11 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-_AHEAD_BYTES: Final = 4096  # small: of a large payload, this much at most is copied once more
+from mdcluster.md.buffers import aligned_buffer
+
+_AHEAD_BYTES: Final = 64 << 10  # of a large payload, this much at most is copied once more
 _BURST_BYTES: Final = 1 << 20
+_SEND_BUFFER_BYTES: Final = 2 << 20  # takes a large reply in one call; net.core.wmem_max caps it
 
 
 class StreamSocket:
@@ -21,12 +24,26 @@ class StreamSocket:
     def __init__(self, sock: socket.socket) -> None:
         """Take over `sock`; :meth:`close` closes it."""
         sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._ahead = memoryview(bytearray(_AHEAD_BYTES))
+        self._ahead = aligned_buffer(_AHEAD_BYTES)  # takes memory only as it is used
         self._ahead_lo = self._ahead_hi = 0
         self._burst_bytes = 0
         self._sending = asyncio.Lock()
+        self._drained = False
+        self._watching = self._woke = False
+        self._readable: asyncio.Future[None] | None = None
+        self._hangup = select.poll()
+        self._hangup.register(sock, 0)  # POLLHUP and POLLERR come unasked
+
+    def take(self, length_bytes: int) -> memoryview | None:
+        """The next bytes if they have been read ahead; valid until the next receive."""
+        lo = self._ahead_lo
+        if lo + length_bytes > self._ahead_hi:
+            return None
+        self._ahead_lo = hi = lo + length_bytes
+        return self._ahead[lo:hi]
 
     async def receive(self, length_bytes: int) -> bytes:
         """Exactly `length_bytes` (small: headers); IncompleteReadError at the end of the stream."""
@@ -51,15 +68,43 @@ class StreamSocket:
             filled += taken
 
     async def _fill(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
-        if self._burst_bytes >= _BURST_BYTES:
+        while True:
             # A receive that never has to wait never yields either: let others run.
-            self._burst_bytes = 0
-            await asyncio.sleep(0)
-        count = await self._loop.sock_recv_into(self._sock, free)
+            if self._drained or self._burst_bytes >= _BURST_BYTES:
+                self._burst_bytes = 0
+                await self._until_readable()
+            try:
+                count = self._sock.recv_into(free)
+                break
+            except BlockingIOError:
+                self._drained = True
         if count == 0:
             raise asyncio.IncompleteReadError(bytes(have[:_AHEAD_BYTES]), wanted_bytes)
+        self._drained = count < len(free)
         self._burst_bytes += count
         return count
+
+    def _until_readable(self) -> "asyncio.Future[None]":
+        """Unlike `loop.sock_recv_into`, this keeps the socket registered between requests."""
+        if not self._watching:
+            self._watching = True
+            self._loop.add_reader(self._sock.fileno(), self._on_readable)
+        self._readable = self._loop.create_future()
+        return self._readable
+
+    def _on_readable(self) -> None:
+        if self._readable is None or self._readable.done():
+            self._unwatch()  # back-pressure
+        elif self._woke:
+            self._woke = False  # polled before the reader ran; repeated if there is more
+        else:
+            self._woke = True
+            self._readable.set_result(None)
+
+    def _unwatch(self) -> None:
+        if self._watching:
+            self._watching = self._woke = False
+            self._loop.remove_reader(self._sock.fileno())
 
     async def send(self, head: bytes, body: bytes | bytearray | memoryview = b"") -> None:
         """Send `head` and `body` with nothing of another sender in between.
@@ -86,9 +131,7 @@ class StreamSocket:
 
     def has_peer(self) -> bool:
         """Whether the other end is open, whatever it has sent that nobody has read yet."""
-        poll = select.poll()
-        poll.register(self._sock, 0)  # POLLHUP and POLLERR come unasked
-        return not poll.poll(0)
+        return not self._hangup.poll(0)
 
     def shutdown(self) -> None:
         """Break the connection at once: reader and senders end, the peer sees the end."""
@@ -97,4 +140,5 @@ class StreamSocket:
 
     def close(self) -> None:
         """Give the socket back; only when nobody reads or sends any more."""
+        self._unwatch()
         self._sock.close()

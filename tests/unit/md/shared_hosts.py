@@ -7,11 +7,8 @@ anything may happen between any two; as mdcluster.runtime.executor does it.
 import asyncio
 import errno
 import random
-from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from mdcluster.core import effects as e
 from mdcluster.core.env import Env
@@ -44,22 +41,6 @@ from tests.unit.md.port_suite import ARRAY, BLOCK, SECTOR, until
 from tests.unit.md.shared_disks import Disks, Known, content, numbers_in, slot_at
 
 LIMITS = SyncLimits(window_min_sectors=128, window_max_sectors=256, window_start_sectors=128)
-
-
-class AtOnce:
-    """In place of a member's threads: accesses are made in order, so that a world replays."""
-
-    def __init__(self, *_: object, **__: object) -> None: ...
-
-    def submit(self, call: Callable[..., Any], *arguments: object) -> Future[Any]:
-        future: Future[Any] = Future()
-        try:
-            future.set_result(call(*arguments))
-        except OSError as error:
-            future.set_exception(error)
-        return future
-
-    def shutdown(self, *, wait: bool, cancel_futures: bool = False) -> None: ...
 
 
 class Host:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.model import DeviceId, Member, MemberState, SyncKind
-from mdcluster.md import member_io
+from mdcluster.md import buffers, member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Access, Direction, Purpose
@@ -700,8 +700,8 @@ async def test_too_little_memory_fails_no_member(
 
     await lab.start(array())
     with monkeypatch.context() as short:
-        for module in (member_io, embedded_array):
-            short.setattr(module, "aligned_buffer", none)
+        short.setattr(buffers, "aligned_buffer", none)
+        short.setattr(embedded_array, "pooled_buffer", none)
         with pytest.raises(OSError, match="memory"):
             await lab.read(0, BLOCK)
         with pytest.raises(OSError, match="memory"):

@@ -30,12 +30,12 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.geometry import needs_sync, survives_without
-from mdcluster.md import member_io
+from mdcluster.md import io_threads
 from mdcluster.md.driver import DriverError
 from mdcluster.md.faults import Direction, Purpose
 from tests.unit.md.port_suite import ARRAY, DATA_OFFSET_SECTORS, THREE_COPIES, array
 from tests.unit.md.shared_disks import Disks
-from tests.unit.md.shared_hosts import AtOnce, Hosts
+from tests.unit.md.shared_hosts import Hosts
 
 SIZE_SECTORS = 1024
 DISKS = 7
@@ -184,7 +184,7 @@ async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """MDCLUSTER_WORLDS=first:end for others."""
-    monkeypatch.setattr(member_io, "ThreadPoolExecutor", AtOnce)
+    monkeypatch.setattr(io_threads, "spawn", lambda work: work())  # in order, so a world replays
     monkeypatch.setattr(os, "fdatasync", lambda _: None)  # hosts die here, files do not
     monkeypatch.setattr(os, "RWF_DSYNC", 0)
     world = World(tmp_path, seed)

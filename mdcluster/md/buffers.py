@@ -1,0 +1,75 @@
+"""Page-aligned memory for O_DIRECT. Request buffers are reused: fresh pages cost more than I/O."""
+
+import ctypes
+import mmap
+from functools import cache
+from typing import Any, ClassVar, Final
+
+POOLED_MAX_BYTES: Final = 4 << 20
+_FREE_MAX_BYTES: Final = 32 << 20  # of each size
+_FREE_MAX: Final = 128
+_free_lists: list[list[mmap.mmap]] = []
+
+
+def aligned_buffer(length_bytes: int) -> memoryview:
+    """Page-aligned zeroed memory, as O_DIRECT wants it. OSError if there is none left."""
+    return memoryview(mmap.mmap(-1, length_bytes))
+
+
+def pooled_buffer(length_bytes: int) -> memoryview:
+    """Like `aligned_buffer`, but with old content: fill all of it.
+
+    The memory is reused only when its last view is gone, so never under a late request.
+    """
+    if length_bytes > POOLED_MAX_BYTES:
+        return aligned_buffer(length_bytes)
+    kind = _loan_type(((length_bytes - 1) | (mmap.PAGESIZE - 1)).bit_length())
+    try:
+        memory = kind.free.pop()
+    except IndexError:
+        memory = mmap.mmap(-1, ctypes.sizeof(kind))
+    loan = kind.from_buffer(memory)
+    loan.memory, loan.length_bytes = memory, length_bytes
+    return memoryview(loan).cast("B")[:length_bytes]
+
+
+def release_free_buffers() -> None:
+    """Return the unused part of the pool to the system."""
+    for free in _free_lists:
+        free.clear()
+
+
+def aligned(data: bytes | bytearray | memoryview) -> memoryview:
+    """The same bytes in page-aligned memory that nobody else changes: data itself if it is a
+    read-only view of a whole `aligned_buffer` or `pooled_buffer`."""
+    if isinstance(data, memoryview) and data.readonly:
+        whole: object = data.obj
+        if isinstance(whole, _Loan) and whole.length_bytes == len(data):
+            return data
+        if isinstance(whole, mmap.mmap) and len(whole) == len(data):
+            return data
+    buffer = aligned_buffer(len(data))
+    buffer[:] = data
+    return buffer
+
+
+class _Loan:
+    """The object behind all views of one pooled buffer."""
+
+    free: ClassVar[list[mmap.mmap]]
+    free_max: ClassVar[int]
+    memory: mmap.mmap
+    length_bytes: int
+
+    def __del__(self) -> None:
+        if len(self.free) < self.free_max:
+            self.free.append(self.memory)
+
+
+@cache
+def _loan_type(size_log2: int) -> Any:
+    """A ctypes array, because before Python 3.12 a plain class cannot export a buffer."""
+    free: list[mmap.mmap] = []
+    _free_lists.append(free)
+    fields = {"free": free, "free_max": min(_FREE_MAX, _FREE_MAX_BYTES >> size_log2)}
+    return type("Loan", (ctypes.c_ubyte * (1 << size_log2), _Loan), fields)

@@ -1,0 +1,212 @@
+"""The request queue of one member: its share of the I/O threads, and its deadlines.
+
+The deadline is for the device, not for this queue: it counts from when a thread begins the request,
+and until then from when the queue last moved. An idle queue has no thread and no timer.
+"""
+
+import asyncio
+import errno
+import threading
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from mdcluster.md import io_threads
+
+THREADS: Final = 4
+"""The most that one member uses at a time."""
+_RETRY_S: Final = 0.05
+
+
+class LateError(OSError):
+    """An access missed its deadline."""
+
+    def __init__(self, why: str, path: str, access: "asyncio.Future[Any]") -> None:
+        super().__init__(errno.ETIMEDOUT, why, path)
+        self._access = access
+
+    async def landed(self) -> Any:
+        """What it returns or raises after all, however late."""
+        return await asyncio.shield(self._access)
+
+
+class IoRequest:
+    """One call for an I/O thread. Cancelling `future` does not stop the call."""
+
+    future: "asyncio.Future[Any]"  # the call's outcome, or LateError at the deadline
+    since_s: float
+
+    def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
+        self.call = call
+        self.arguments = arguments
+        self.writes = self.copies = self.begun = False
+        self.result: Any = None
+        self.error: Exception | None = None
+        self.late: asyncio.Future[Any] | None = None  # the outcome, once the deadline has passed
+        self.group: IoGroup | None = None
+
+    def run(self) -> None:
+        """In an I/O thread."""
+        try:
+            self.result = self.call(*self.arguments)
+        except Exception as error:  # noqa: BLE001 - raised to the waiter
+            self.error = error
+
+    def resolve(self, error: Exception | None) -> None:
+        """Wake the waiters."""
+        future = self.late or self.future
+        if not future.done():
+            if error is None:
+                future.set_result(self.result)
+            else:
+                future.set_exception(error)
+                future.exception()  # the waiter may be gone
+        if (group := self.group) is not None and not group.succeeded.done():
+            group.remaining -= 1
+            if error is not None or not group.remaining:
+                group.succeeded.set_result(error is None)
+
+
+class IoGroup:
+    """Requests that were just submitted. `succeeded` is False as soon as one fails or is late."""
+
+    def __init__(self, requests: Sequence[IoRequest]) -> None:
+        self.succeeded: asyncio.Future[bool] = requests[0].future.get_loop().create_future()
+        self.remaining = len(requests)
+        for request in requests:
+            request.group = self
+
+
+class IoQueue:
+    """Used from the event loop. on_late_write gets a future that is done when the write returns."""
+
+    def __init__(
+        self,
+        path: str,
+        deadline_ms: int,
+        on_late_write: Callable[["asyncio.Future[Any]"], None] = lambda _: None,
+        on_idle: Callable[[], None] = lambda: None,
+    ) -> None:
+        self.outstanding: dict[IoRequest, None] = {}  # late ones included; an ordered set
+        self._path = path
+        self._deadline_ms = deadline_ms
+        self._on_late_write = on_late_write
+        self._on_idle = on_idle
+        self._loop = asyncio.get_running_loop()
+        self._completions = io_threads.completions_of(self._loop)
+        self._timer: asyncio.TimerHandle | None = None
+        self._progress: asyncio.Event | None = None
+        self._moved_s = 0.0
+        self._given_up = False
+        self._lock = threading.Lock()  # for the fields below
+        self._waiting: deque[IoRequest] = deque()
+        self._threads = 0
+        self._waking = False  # a thread is on its way; it wakes the next if there is more to do
+
+    def submit(self, request: IoRequest) -> IoRequest:
+        """Queue the request and return it. It is never resolved before this returns."""
+        request.future = self._loop.create_future()
+        request.since_s = self._loop.time()
+        self.outstanding[request] = None
+        if self._given_up:
+            self._refuse([request])
+            return request
+        if self._timer is None:
+            self._arm(request.since_s)
+        self._waiting.append(request)
+        if not self._waking:
+            self._wake()
+        return request
+
+    def give_up(self) -> None:
+        """Fail the requests that no thread has begun, and all later ones."""
+        self._given_up = True
+        with self._lock:
+            waiting = list(self._waiting)
+            self._waiting.clear()
+        self._refuse(waiting)
+
+    async def returned(self, matches: Callable[[IoRequest], bool]) -> None:
+        """Wait, however long, until no such request is outstanding."""
+        while any(map(matches, self.outstanding)):
+            self._progress = self._progress or asyncio.Event()
+            await self._progress.wait()
+
+    def _refuse(self, requests: list[IoRequest]) -> None:
+        for request in requests:
+            request.error = OSError(errno.ENODEV, "the member is no longer in use", self._path)
+        self._loop.call_soon(self._complete, requests)
+
+    def _wake(self) -> None:
+        with self._lock:
+            if self._waking or self._threads >= THREADS or not self._waiting:
+                return
+            self._waking = True
+            self._threads += 1
+        try:
+            io_threads.spawn(self._work)
+        except RuntimeError:  # out of threads, which is not the member's fault
+            with self._lock:
+                self._waking = False
+                self._threads -= 1
+            self._completions.post(lambda wake: self._loop.call_later(_RETRY_S, wake), self._wake)
+
+    def _work(self) -> None:
+        self._waking = False
+        while batch := self._take():
+            if self._waiting and self._threads < THREADS:
+                self._wake()
+            batch[0].run()
+            self._moved_s = self._loop.time()
+            self._completions.post(self._complete, batch)
+
+    def _take(self) -> list[IoRequest]:
+        with self._lock:
+            if not self._waiting:
+                self._threads -= 1
+                return []
+            batch = [self._waiting.popleft()]
+        self._moved_s = now_s = self._loop.time()
+        for request in batch:
+            request.since_s = now_s
+            request.begun = True
+        return batch
+
+    def _complete(self, requests: list[IoRequest]) -> None:
+        for request in requests:
+            del self.outstanding[request]
+            request.resolve(request.error)
+        if self._progress is not None:
+            self._progress.set()
+            self._progress = None
+        if not self.outstanding:
+            self._on_idle()
+
+    def _arm(self, since_s: float) -> None:
+        due_s = since_s + self._deadline_ms / 1000
+        self._timer = self._loop.call_at(due_s, self._check_deadlines, due_s)
+
+    def _check_deadlines(self, due_s: float) -> None:
+        self._timer = None
+        now_s, deadline_s = self._loop.time(), self._deadline_ms / 1000
+        stalled = now_s - due_s >= deadline_s / 4  # this process stood still, not the device
+        starts_s = []
+        for request in self.outstanding:
+            if request.late is not None:
+                continue
+            if stalled:
+                request.since_s = now_s
+            since_s = request.since_s if request.begun else max(request.since_s, self._moved_s)
+            if now_s < since_s + deadline_s:
+                starts_s.append(since_s)
+            else:
+                self._expire(request)
+        if starts_s:
+            self._arm(min(starts_s))
+
+    def _expire(self, request: IoRequest) -> None:
+        late = self._loop.create_future()
+        if request.writes:
+            self._on_late_write(late)
+        request.resolve(LateError(f"no answer within {self._deadline_ms} ms", self._path, late))
+        request.late = late

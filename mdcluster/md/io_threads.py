@@ -1,0 +1,82 @@
+"""The I/O threads that all members share, and the way from them back to the event loop.
+
+Work never waits for a busy thread, so a hung disk cannot starve another; each member limits how
+many threads it takes. Idle threads exit.
+"""
+
+import asyncio
+import os
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Any, Final
+
+from mdcluster.md.buffers import release_free_buffers
+
+IDLE_S: Final = 2.0
+_Inbox = SimpleQueue[Callable[[], None]]
+_idle: list[_Inbox] = []  # a stack, so that surplus threads stay unused and exit
+
+
+def spawn(work: Callable[[], None]) -> None:
+    """Run `work` in an idle or a new thread. RuntimeError if the system has none left."""
+    try:
+        inbox = _idle.pop()
+    except IndexError:
+        inbox = SimpleQueue()
+        threading.Thread(target=_serve, args=(inbox,), name="md-io", daemon=True).start()
+    inbox.put(work)
+
+
+def _serve(inbox: _Inbox) -> None:
+    while True:
+        try:
+            work = inbox.get(timeout=IDLE_S)
+        except Empty:
+            with suppress(ValueError):  # `spawn` has just taken this thread
+                _idle.remove(inbox)
+                break
+            continue
+        work()
+        del work
+        _idle.append(inbox)
+    if not _idle:
+        release_free_buffers()
+
+
+class Completions:
+    """`call_soon_threadsafe` with one wake-up for all calls that arrive together."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._calls: deque[tuple[Callable[[Any], object], object]] = deque()
+        self._signalled = False
+        self._fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        weakref.finalize(self, os.close, self._fd).atexit = False
+        loop.add_reader(self._fd, self._run)
+
+    def post(self, call: Callable[[Any], object], argument: object) -> None:
+        """From any thread."""
+        self._calls.append((call, argument))
+        if not self._signalled:
+            self._signalled = True
+            os.eventfd_write(self._fd, 1)
+
+    def _run(self) -> None:
+        os.eventfd_read(self._fd)
+        self._signalled = False
+        while self._calls:
+            call, argument = self._calls.popleft()
+            call(argument)
+
+
+_completions = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Completions]()
+
+
+def completions_of(loop: asyncio.AbstractEventLoop) -> Completions:
+    """The one instance for this loop."""
+    if loop not in _completions:
+        _completions[loop] = Completions(loop)
+    return _completions[loop]

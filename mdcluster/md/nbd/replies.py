@@ -1,0 +1,74 @@
+"""The replies of one NBD connection. Those that are ready together share a system call."""
+
+import asyncio
+import socket
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+_PARTS_MAX: Final = 1024  # IOV_MAX
+
+
+class ReplyQueue:
+    """on_done gets a reply's cost once it is sent or dropped; on_error, why sending failed."""
+
+    def __init__(
+        self,
+        sock: socket.socket,
+        on_done: Callable[[int], None],
+        on_error: Callable[[OSError], None],
+    ) -> None:
+        self._sock = sock
+        self._on_done = on_done
+        self._on_error = on_error
+        self._loop = asyncio.get_running_loop()
+        self._parts: deque[bytes | memoryview] = deque()  # header, body, header, body, ...
+        self._costs: deque[int] = deque()
+        self._blocked = False
+        self.empty = asyncio.Event()
+        self.empty.set()
+
+    def put(self, header: bytes, body: bytes | memoryview, cost: int, *, more: bool) -> None:
+        """more: other replies may become ready in this pass of the event loop."""
+        first = not self._parts
+        self._parts += (header, body)
+        self._costs.append(cost)
+        if first:
+            self.empty.clear()
+            if more:
+                self._loop.call_soon(self._send)
+            else:
+                self._send()
+
+    def drop(self) -> None:
+        """Forget what is unsent. The connection must not be used afterwards."""
+        self._advance(sum(map(len, self._parts)))
+
+    def _send(self) -> None:
+        if not self._parts:
+            return
+        try:
+            self._advance(self._sock.sendmsg(islice(self._parts, _PARTS_MAX)))
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            self._on_error(error)
+            self.drop()
+        if self._parts and not self._blocked:
+            self._blocked = True
+            self._loop.add_writer(self._sock.fileno(), self._send)
+
+    def _advance(self, sent_bytes: int) -> None:
+        parts = self._parts
+        while parts and len(parts[0]) <= sent_bytes:
+            sent_bytes -= len(parts.popleft())
+            if not len(parts) % 2:
+                self._on_done(self._costs.popleft())
+        if parts:
+            parts[0] = memoryview(parts[0])[sent_bytes:]
+            return
+        self.empty.set()
+        if self._blocked:
+            self._blocked = False
+            self._loop.remove_writer(self._sock.fileno())
