@@ -2,6 +2,7 @@
 
 import pytest
 
+from mdcluster.metadata.scan import read_member
 from tests.blocks import BLOCK_BYTES, spread
 from tests.cluster.images import assert_holds, assert_identical, fill_with_noise, superblock
 from tests.cluster.proof import FAST, PACED, ProofCluster
@@ -93,5 +94,31 @@ def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
             cluster.until_running("r", "ab")
             cluster.until_in_sync("r")
         cluster.stop_array("r")
+        assert_identical(images)
+        assert_holds(images[1], blocks)
+
+
+def test_the_bitmap_chunk_changes_under_load(tmp_path):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.start_all()
+        images = noisy_images(cluster)
+        done(mdcadm(cluster, "a", "-CR", "r", "-l1", "-n2", *map(str, images)))
+        cluster.until_running("r", "abc")
+        blocks = spread(100, cluster.until_in_sync("r").size_sectors * 512 // BLOCK_BYTES, 3, 1)
+        refused = mdcadm(cluster, "b", "--grow", "r", "--bitmap-chunk=4G")
+        assert (refused.returncode, "at most 2G" in refused.stderr) == (1, True)
+        grow = (cluster, "b", "--grow", "r", "--bitmap-chunk=2M")
+        assert "bitmap chunk: 64K -> 2048K" in mdcadm(*grow, "--dry-run").stdout
+        assert cluster.detail("r").bitmap.chunk_sectors == 128
+        with Workload(cluster.sockets("r"), blocks, 1) as load:
+            load.progress("abc")
+            done(mdcadm(*grow))
+            load.progress("abc")
+            cluster["c"].kill()
+            cluster.until_running("r", "ab")
+            cluster.until_in_sync("r")
+        assert cluster.detail("r").bitmap.chunk_sectors == 4096
+        cluster.stop_array("r")
+        assert read_member(str(images[1])).header.bitmap_chunk_sectors == 4096
         assert_identical(images)
         assert_holds(images[1], blocks)

@@ -80,8 +80,8 @@ class Changes:
         node, migrate = self._host(name).node, "migrate" in options
         return m.StartArray(m.ArrayId(array), node=node, exclusive=True, migrate=migrate)
 
-    def change_bitmap(self, array: str, kind: str) -> m.Change:
-        return m.SetBitmap(m.ArrayId(array), kind == "internal")
+    def change_bitmap(self, array: str, kind: str, chunk_mib: str = "0") -> m.Change:
+        return m.SetBitmap(m.ArrayId(array), kind == "internal", int(chunk_mib) * MIB)
 
     def change_readonly(self, array: str) -> m.Change:
         return m.SetReadonly(m.ArrayId(array), on=True)

@@ -1,6 +1,7 @@
 """Scenes for stops on single nodes and for arrays without bitmaps; see scenes.py."""
 
 from mdcluster.core.model import BitmapMode, SetBitmap, StopArray
+from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.scenes import _others, _writer
 
 
@@ -44,3 +45,7 @@ def crash_while_bitmap_is_added(run):
 
     world.after_us(300_000, world.workload.wish, SetBitmap(uuid, True))
     crash()
+
+
+def new_chunk_for_a_bitmap_in_use(run):
+    run.world.workload.wish(SetBitmap(run.world.workload.arrays[0], True, 8 * BLOCK_SECTORS))

@@ -108,6 +108,7 @@ class MdArray:
         self.closing = False
         self.mounted = False  # open for good, even while no write is under way
         self.bitmap = True
+        self.chunk_blocks = 0
         self.readonly = False  # by its state; `shut`: or as a prepare round asked for
         self.shut_by: set[int] = set()
         self.caught_up = True  # the present daemon has applied a commit to it
@@ -164,7 +165,7 @@ class MdArray:
         return any(not leg.in_sync and not leg.faulty for leg in self.legs)
 
     def whole(self, mask: int) -> int:
-        chunks = whole_chunks(mask, self.host.world.quirks.chunk_blocks)
+        chunks = whole_chunks(mask, self.chunk_blocks)
         return chunks & (1 << self.size) - 1
 
     # --- application I/O -----------------------------------------------------------------
@@ -359,6 +360,7 @@ class MdArray:
         """Bring the members to a committed state; returns what stands against it."""
         self.raid_disks = state.raid_disks
         self.readonly = state.readonly
+        self._follow_chunk(state.bitmap_chunk_sectors // BLOCK_SECTORS)
         self._follow_bitmap(state.writes_bitmap)
         self.size = state.used_sectors // BLOCK_SECTORS
         self.shown = state.shown_sectors // BLOCK_SECTORS
@@ -405,6 +407,17 @@ class MdArray:
         return ""
 
     # --- bitmap --------------------------------------------------------------------------
+
+    def _follow_chunk(self, blocks: int) -> None:
+        if self.chunk_blocks not in (0, blocks):
+            if self.bitmap:
+                self.host.world.check.fail(
+                    f"(7) {self.host.name} writes bits of the old chunk size"
+                )
+            for leg in self.legs:
+                if not leg.faulty and leg.disk.writes_for(self.host.index):
+                    leg.disk.bits[self.slot] = 0
+        self.chunk_blocks = blocks
 
     def _follow_bitmap(self, on: bool) -> None:
         """As the port promises: once a bitmap is added, no unfinished write lacks its bit."""

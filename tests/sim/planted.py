@@ -49,7 +49,7 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.rules import arrays
+from mdcluster.core.rules import arrays, bitmaps
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from tests.sim import array_scenes, hiccups, hosts, readding, retiming, scenes
@@ -634,6 +634,11 @@ PLANTED: dict[str, Planted] = {
         ((arrays, "_resync_all", lambda state: state),),
         scenes.mix_of(array_scenes.crash_while_bitmap_is_added, bitmap=False),
         "(6)",
+    ),
+    "chunk_changes_under_a_bitmap": Planted(
+        ((bitmaps, "_in_use", lambda state, change: ""),),
+        scenes.mix_of(array_scenes.new_chunk_for_a_bitmap_in_use),
+        "(7)",
     ),
     "pending_bitmap_is_trusted": Planted(
         ((ArrayState, "trusts_bitmap", ArrayState.writes_bitmap),),

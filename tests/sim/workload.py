@@ -396,7 +396,8 @@ class Workload:
     def toggle_bitmap(self) -> None:
         state = self.array()
         if state is not None:
-            self.wish(SetBitmap(state.uuid, not state.writes_bitmap))
+            blocks = 0 if state.writes_bitmap else (0, 1, 4, 8)[self.world.now_us % 4]
+            self.wish(SetBitmap(state.uuid, not state.writes_bitmap, blocks * BLOCK_SECTORS))
 
     # --- to stock md and back ----------------------------------------------------------------
 
