@@ -2,21 +2,20 @@
 
 Every change carries a proposal id made here, so that a repeated request is executed once.
 Source of the messages: mdadm 4.2, Create.c, Assemble.c, Manage.c.
+Imports take most of the time of --fail, so what it does not need is imported late.
 """
 
 from __future__ import annotations
 
 import os
-import uuid
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mdcluster.control.arrays import ArrayBrief, ArrayDetail, ArrayList, SnapshotInfo, Started
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.protocol import Reply, State
 from mdcluster.control.shape import build
-from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import (
     ActionArgs,
     ActionWord,
@@ -44,11 +43,13 @@ from mdcluster.control.verbs import (
     Verb,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
-from mdcluster.tools.assembly import Assembly, scope_of
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import NODE_ACTIONS, Command, Step
 from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.output import Output, device_of
+
+if TYPE_CHECKING:
+    from mdcluster.control.status import ClusterStatus
 
 _MEMBER_VERBS: Final = {
     "fail": Verb.FAIL,
@@ -133,6 +134,8 @@ class Changer:
         return True
 
     def assemble(self) -> int:
+        from mdcluster.tools.assembly import Assembly  # noqa: PLC0415
+
         self._check_home_cluster()
         command = self._command
         if not command.has("scan"):
@@ -246,6 +249,8 @@ class Changer:
     # --- single changes --------------------------------------------------------------
 
     def _start(self, array: str, devices: tuple[str, ...], run: bool = False) -> None:
+        from mdcluster.tools.assembly import scope_of  # noqa: PLC0415
+
         given = self._command.given
         args = AssembleArgs(
             proposal(),
@@ -264,7 +269,7 @@ class Changer:
 
     def _tell_if_elsewhere(self, started: Started) -> None:
         """It runs where its members are; whoever asked may sit where one is missing."""
-        here = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus).node
+        here = self._status().node
         if here not in started.running:
             device = device_of(started.name)
             self._output.say(f"{device} is not running on this node ({here}) yet; see --why")
@@ -401,6 +406,8 @@ class Changer:
         self._change(Verb.GROW, args, f"bitmap of {device} set to {now}", array=array.name)
 
     def _stop(self, array: str) -> None:
+        from mdcluster.tools.assembly import scope_of  # noqa: PLC0415
+
         args = StopArgs(proposal(), array, scope_of(self._command))
         where = " on this node" * self._command.has("local")
         self._change(Verb.STOP, args, f"stopped {device_of(array)}{where}", array=array)
@@ -475,7 +482,7 @@ class Changer:
     def _check_home_cluster(self) -> None:
         wanted = self._command.given.get("home-cluster")
         if wanted is not None:
-            name = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus).name
+            name = self._status().name
             if name != wanted:
                 raise values.UsageError(f"this node belongs to cluster {name}, not {wanted}", 1)
 
@@ -498,6 +505,11 @@ class Changer:
                 f"--name={wanted} is {device_of(found)} in this cluster, not {device_of(device)}", 1
             )
 
+    def _status(self) -> ClusterStatus:
+        from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
+
+        return self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+
     # --- which arrays ----------------------------------------------------------------
 
     def _arrays(self) -> tuple[ArrayBrief, ...]:
@@ -519,7 +531,7 @@ def proposal() -> str:
     It begins with who asks, for --history: ``root@host/UUID``.
     """
     user = user_name(own_credentials().login_uid)
-    return f"{user}@{safe_name(os.uname().nodename)}/{uuid.uuid4()}"
+    return f"{user}@{safe_name(os.uname().nodename)}/{values.uuid(os.urandom(16).hex())}"
 
 
 def create_args(command: Command) -> CreateArgs:

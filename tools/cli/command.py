@@ -1,7 +1,6 @@
 """A command line that was understood, as the parser gives it to the actions."""
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them at every start.
 import os
 from collections.abc import Sequence
 from itertools import groupby
@@ -80,14 +79,14 @@ class Command:
         """What is done: in misc mode the action of the first step, else the mode."""
         return self.steps[0].action if self.mode is Mode.MISC else self.mode
 
-    def parts(self) -> list[Command]:
+    def parts(self) -> "list[Command]":
         """One command for each action of misc mode, in their order; else this one."""
         if self.mode is not Mode.MISC:
             return [self]
         grouped = groupby(self.steps, lambda step: step.action)
         return [self.only(tuple(steps)) for _, steps in grouped]
 
-    def only(self, steps: Sequence[Step]) -> Command:
+    def only(self, steps: Sequence[Step]) -> "Command":
         """The same of these steps alone."""
         return Command(self.mode, tuple(steps), self.given, self.verbosity)
 

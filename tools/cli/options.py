@@ -1,7 +1,6 @@
 """What an option of ``mdcadm`` is. The options themselves are in :mod:`tools.table`."""
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them at every start.
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple

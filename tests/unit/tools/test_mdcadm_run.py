@@ -610,3 +610,16 @@ def test_detail_imports_little(path: Path) -> None:
         )
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.startswith("/dev/md/data:\n")
+
+
+def test_changes_import_little():
+    script = "import sys, mdcluster.tools.actions; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", script], text=True, timeout=30).split()
+    slow = {
+        "uuid",
+        "asyncio",
+        "dataclasses",
+        "mdcluster.control.status",
+        "mdcluster.tools.assembly",
+    }
+    assert not slow & set(loaded)
