@@ -14,6 +14,7 @@ import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 TURN_MAX = 64
+_POLLIN = int(zmq.POLLIN)  # operations on the enum are slow
 
 
 class Owner(Protocol):
@@ -83,7 +84,7 @@ class Pump:
 
     @staticmethod
     def _ready(sock: zmq.Socket[bytes]) -> bool:
-        return bool(int(sock.getsockopt(zmq.EVENTS)) & zmq.POLLIN)
+        return bool(int(sock.getsockopt(zmq.EVENTS)) & _POLLIN)
 
     def _queue_turn(self) -> None:
         if not self._queued:

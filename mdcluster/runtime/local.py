@@ -49,10 +49,11 @@ class LocalArrays:
         wanted = self.wants(state)
         paths = await self._members.paths_of(state) if wanted else {}
         slot_sectors = -1
-        adds_bitmap = here and state.writes_bitmap and not self._driver.status(state.uuid).bitmap
+        status = self._driver.status(state.uuid) if here else None
+        adds_bitmap = status is not None and state.writes_bitmap and not status.bitmap
         if wanted and not self._spectator and (adds_bitmap or not here):
             slot_sectors = await self._own_slot(state, stale=adds_bitmap)
-        status = self._driver.status(state.uuid) if here else None
+            status = self._driver.status(state.uuid) if here else None
         steps = plan(
             status,
             state,

@@ -188,7 +188,7 @@ class _Signs:
         except OSError:  # one is being taken out
             self.close()
             return True
-        return not all(well) or not all(map(os.path.exists, self._devices))
+        return not all(well) or not all(os.access(path, os.F_OK) for path in self._devices)
 
     def _open(self, members: Mapping[DeviceId, Attached]) -> None:
         for member in members.values():
@@ -200,9 +200,9 @@ class _Signs:
         self._members = members
 
     def wait(self) -> None:
-        self._poller.poll(LOOK_MS)
-        with contextlib.suppress(OSError):
-            os.read(self._wake_fd, 64)
+        if self._poller.poll(LOOK_MS):
+            with contextlib.suppress(OSError):
+                os.read(self._wake_fd, 64)
 
     def close(self) -> None:
         _close(*self._files)
