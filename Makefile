@@ -67,9 +67,10 @@ vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machin
 vm-soak: vm-tools $(READY) ## ROUNDS=10 of every proof at random moments, both kernels (VM_SEED=n: again)
 	MDCLUSTER_VM_ROUNDS=$(or $(ROUNDS),10) $(IN_GUESTS) -v -m proof tests/vm
 
-vm-bench: vm-tools $(READY) ## the figures of real kernels (KERNEL=6.1, ROUNDS=5, FIGURE=takeover)
+vm-bench: vm-tools $(READY) ## the figures of real kernels (KERNEL=6.1, ROUNDS=5, FIGURE=resync, PEERS=none)
+	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld fio:fio
 	$(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
-		$(addprefix --figure ,$(FIGURE))
+		$(addprefix --figure ,$(FIGURE)) $(addprefix --peers ,$(PEERS))
 
 vm-smoke: vm-tools $(READY) ## a few of them, other ones each time (VM_SEED=n: again)
 	$(IN_GUESTS) -q -m 'smoke and small' $(SIDE_BY_SIDE) tests/vm
