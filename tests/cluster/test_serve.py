@@ -44,7 +44,7 @@ def words_for(daemon):
 class Server:
     def __init__(self, daemon, *words):
         (self.port,) = free_ports(1)
-        self.uri = f"nbd://127.0.0.1:{self.port}/{words[0]}"
+        self.image = f"driver=nbd,host=127.0.0.1,port={self.port},export={words[0]}"
         line = [*words_for(daemon), *words, f"--listen=127.0.0.1:{self.port}"]
         self.process = subprocess.Popen(
             [sys.executable, "-m", "mdcluster.tools.mdcadm", *line],
@@ -86,8 +86,9 @@ def succeeds(*words):
     return subprocess.run(words, timeout=LIMIT_S, check=False).returncode == 0
 
 
-def qemu_io(server, command):
-    return succeeds("qemu-io", "-f", "raw", "-c", command, server.uri)
+def qemu_io(server, command, retry_s=0):
+    image = f"{server.image},open-timeout={retry_s}"
+    return succeeds("qemu-io", "--image-opts", image, "-c", command)
 
 
 def test_wrong_requests_and_the_dry_run_change_nothing(cluster, capsys, tmp_path, monkeypatch):
@@ -145,8 +146,8 @@ def test_tls_admits_only_clients_with_credentials(cluster, tmp_path, make):
         server.until("listening")
         return succeeds(
             *("qemu-io", "--object", f"{kind},id=tls,endpoint=client,dir={folder}", "--image-opts"),
-            f"driver=nbd,host=127.0.0.1,port={server.port},export=r,tls-creds=tls",
-            *("-c", "write -P 7 0 4M", "-c", "read -P 7 0 4M"),
+            f"{server.image},tls-creds=tls",
+            *("-c", "write -P 7 0 1M", "-c", "read -P 7 0 1M"),
         )
 
     with Server(cluster["b"], "r", f"--tls-creds={tmp_path}") as server:
@@ -162,8 +163,7 @@ def test_a_missing_member_delays_a_client_but_does_not_lock_it_out(cluster):
     with Server(cluster["a"], "late") as server:
         server.until("listening")
         assert not qemu_io(server, "read 0 4k")
-        image = f"driver=nbd,host=127.0.0.1,port={server.port},export=late,open-timeout={LIMIT_S}"
-        assert succeeds("qemu-io", "--image-opts", image, "-c", "write 0 4k")
+        assert qemu_io(server, "write 0 4k", LIMIT_S)
 
 
 @pytest.mark.parametrize("fault", ["freeze", "kill"])
@@ -187,8 +187,9 @@ def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault,
         else:
             victim.start()
         second.until("listening")
-        assert qemu_io(second, "write -P 2 0 4k")
-        cluster.until(lambda: qemu_io(first, "read -P 2 0 4k"), "the first node serves", LIMIT_S)
+        assert qemu_io(second, "write -P 2 0 4k", LIMIT_S)
+        first.until("listening")
+        assert qemu_io(first, "read -P 2 0 4k", LIMIT_S)
 
 
 def test_the_relay_passes_nothing_without_a_lease():

@@ -10,12 +10,12 @@ import select
 import socket
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 
 from mdcluster.config.address import Address
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import Client, RefusedError
-from mdcluster.control.errors import ControlError
+from mdcluster.control.errors import ControlError, NoDaemonError
 from mdcluster.control.protocol import Reply
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.control.verbs import ActivateArgs, ArrayArgs, ExclusiveArgs, NoArgs, Verb
@@ -30,6 +30,7 @@ POLL_S = 0.5
 RENEW_MIN_S = 0.1
 RETRY_S = 1.5
 """Longer than QEMU's first reconnect delay, so that the client tries its next address."""
+RELEASE_S = 60
 PAUSE_MAX_MS = 5000
 """A connection is kept this long without a lease, which covers an election."""
 
@@ -65,6 +66,7 @@ class Export:
         self._report = report
         self._listener: socket.socket | None = None
         self._lease_until_ms = 0
+        self._activated = False  # or the outcome of a request is unknown
         self._degraded_since_ms: int | None = None
 
     def run(self) -> None:
@@ -77,10 +79,22 @@ class Export:
                     self._stand_by(str(error), RETRY_S)
         finally:
             self._stop_listening()
-            with suppress(ControlError):
-                array = self._detail()
-                if array.exclusive and local_device(array):
-                    self._deactivate()
+            self._daemon.close()  # a request may have been interrupted
+            self._release()
+
+    def _release(self) -> None:
+        """An array that stays active here would lock the other nodes out."""
+        deadline_s = time.monotonic() + RELEASE_S
+        while self._activated:
+            try:
+                self._deactivate()
+            except ControlError as error:
+                if isinstance(error, NoDaemonError) or time.monotonic() > deadline_s:
+                    raise MdclusterError(
+                        f"the array may still be active on this node: {error}; "
+                        "run mdcadm --deactivate so that another node can serve it"
+                    ) from None
+                self._stand_by(str(error), RETRY_S)
 
     def _step(self) -> None:
         status = self._renew_lease()
@@ -88,8 +102,9 @@ class Export:
             self._stand_by("this node has no I/O lease; see mdcadm --why")
             return
         array = self._detail()
+        self._activated &= array.exclusive
         check_servable(array, status)
-        if local_device(array):
+        if self._activated or local_device(array):
             self._deactivate()
         elif array.running:
             self._degraded_since_ms = None
@@ -112,15 +127,18 @@ class Export:
             return
         options = [*self._tls, *qemu.image_options(array.name, device, readonly=array.readonly)]
         with client, qemu.server(options) as server, closing(Relay(client, server)) as relay:
-            self._supervise(relay, f"client {peer[0]}")
+            self._supervise(relay, f"client {peer[0]}", embedded=bool(array.nbd_uri))
 
-    def _supervise(self, relay: Relay, client: str) -> None:
+    def _supervise(self, relay: Relay, client: str, *, embedded: bool) -> None:
         while not relay.ended.is_set():
-            with suppress(ControlError):  # the lease then runs out
+            try:
                 status = self._renew_lease()
                 if status.io_lease_ms_left and not local_device(self._detail()):
                     return
                 relay.lease_until_ms = self._lease_until_ms
+            except ControlError:
+                if embedded:  # a kernel array outlives its daemon, which may be restarting
+                    raise
             left_ms = self._lease_until_ms - boottime_ms()
             if left_ms < -PAUSE_MAX_MS:
                 raise ControlError(f"disconnected {client}: this node has no I/O lease")
@@ -137,6 +155,7 @@ class Export:
 
         since_ms, self._degraded_since_ms = self._degraded_since_ms, None
         waited = since_ms is not None and boottime_ms() - since_ms >= self._degraded_wait_ms
+        self._activated = True
         try:
             activate(degraded=waited)
         except RefusedError:
@@ -147,6 +166,7 @@ class Export:
 
     def _deactivate(self) -> None:
         self._daemon.call(Verb.DEACTIVATE, ExclusiveArgs(proposal(), self._name), self._progress)
+        self._activated = False
 
     def _progress(self, reply: Reply) -> None:
         if reply.text and boottime_ms() > self._lease_until_ms:  # only if it takes long
