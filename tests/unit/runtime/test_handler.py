@@ -94,7 +94,7 @@ def handler_of(
 
     async def shown() -> None: ...
 
-    around = cast(Surroundings, SimpleNamespace(registry=Devices, shown=shown))
+    around = cast(Surroundings, SimpleNamespace(registry=Devices, shown=shown, snapshots=None))
     return Handler(cast(Runtime, core), now, requests, around)
 
 
@@ -338,6 +338,7 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
             driver=SimpleNamespace(arrays=tuple, strangers=()),
             links=list,
             spectators=frozenset,
+            snapshots=None,
         ),
     )
 

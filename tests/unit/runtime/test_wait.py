@@ -40,6 +40,7 @@ class Daemon:
             driver=SimpleNamespace(arrays=tuple, strangers=()),
             links=list,
             spectators=frozenset,
+            snapshots=None,
         )
         self.handler = Handler(
             cast(Runtime, self),
