@@ -32,7 +32,7 @@ from mdcluster.core.model import (
     RemoveMember,
     Stamp,
 )
-from tests.sim import readding
+from tests.sim import exclusive, readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 
 if TYPE_CHECKING:
@@ -581,6 +581,7 @@ class Checkers:
 
     def assembled(self, host: Host, array: MdArray, state: ArrayState) -> None:
         self.torn.pop((state.uuid, host.life), None)
+        exclusive.check_start(self.world, host, state)
         if host.node in state.stopped_on or host.node not in (state.started_on or (host.node,)):
             self.fail(f"(4) {host.name} starts {state.name}, which is stopped there")
         if host.life in self.fenced_alive:

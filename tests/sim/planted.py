@@ -17,7 +17,7 @@ from mdcluster.core.effects import Activate, ShutGate, Stopped, ZeroSlot
 from mdcluster.core.election import Election
 from mdcluster.core.events import Fenced, Held, Sampled, SyncReached
 from mdcluster.core.joint_timing import JointTiming
-from mdcluster.core.leader import commits, keeper, resync
+from mdcluster.core.leader import commits, evaluation, keeper, resync
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.applied import AppliedBy
 from mdcluster.core.leader.commits import Commits
@@ -52,7 +52,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays, bitmaps
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import array_scenes, hiccups, hosts, readding, retiming, scenes
+from tests.sim import array_scenes, exclusive, hiccups, hosts, readding, retiming, scenes
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -619,6 +619,11 @@ PLANTED: dict[str, Planted] = {
         ((Preparing, "_if_unused", lambda self, ask: ask),),
         scenes.mix_of(array_scenes.stop_while_mounted),
         "for a stop that",
+    ),
+    "exclusive_array_is_activated_twice": Planted(
+        ((evaluation, "start_refusal", lambda state, change, name_of: ""),),
+        scenes.mix_of(exclusive.second_activation),
+        "(4) exclusive",
     ),
     "joins_where_it_is_stopped": Planted(
         ((ArrayState, "is_started_on", lambda self, node: self.active),),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.events import Line, LinesChanged
 from mdcluster.core.timing import Timing
-from tests.sim import retiming
+from tests.sim import exclusive, retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
@@ -160,6 +160,7 @@ def random_mix(seed: int) -> Mix:
         mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
     mix.faults += ("store_slow",) * (Random(f"slow {seed}").random() < SLOW_STORES)
     _vary_arrays(mix, Random(seed * 69_069 + 11))
+    exclusive.vary(mix, seed)
     return mix
 
 
@@ -403,6 +404,8 @@ class Run:
             self._reload_some()
         elif kind == "timings":
             retiming.edit_files(self)
+        elif kind == "exclusive":
+            exclusive.administer(self.world)
         elif kind == "roles":
             self._change_roles()
         else:

@@ -15,6 +15,7 @@ ARRAY is /dev/md/NAME. Changes take effect on every node.
 Create, start and stop:
   mdcadm --create ARRAY --level=1|10 --raid-devices=N DEVICE...
   mdcadm --assemble|--stop ARRAY    add --local for this node only
+  mdcadm --exclusive|--activate|--deactivate ARRAY    one node at a time
   mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
                                 data is corrupted if another host still writes
   mdcadm --release ARRAY        convert it back

@@ -1,0 +1,22 @@
+"""Each rule of exclusive arrays, left out, breaks an expectation of its scenario."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.scenarios.runner import Runner
+from tests.scenarios.script import ScenarioError
+
+BUGS = {
+    "exclusive": ("evaluation.activation_wait", lambda *_: ""),
+    "exclusive-migration": ("keeper.Keeper.rest", lambda *_, **__: False),
+    "exclusive-syncs": ("keeper.better_writers", lambda states, writer, others, **_: others),
+}
+
+
+@pytest.mark.parametrize("scenario", BUGS)
+def test_planted_bug_is_caught(scenario, monkeypatch):
+    rule, bug = BUGS[scenario]
+    monkeypatch.setattr(f"mdcluster.core.leader.{rule}", bug)
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name(f"{scenario}.txt")).run()

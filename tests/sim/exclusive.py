@@ -1,0 +1,59 @@
+"""Exclusive arrays: their administrators, their invariant, and scenes for planted bugs."""
+
+from random import Random
+
+from mdcluster.core.model import SetExclusive, StartArray, StopArray
+
+SHARE = 0.15
+
+
+def vary(mix, seed):
+    if Random(f"exclusive {seed}").random() < SHARE:
+        # Without be_still: the owner's death ends --readonly, which its checker does not expect.
+        others = tuple(kind for kind in mix.admin if kind != "be_still")
+        mix.admin = others + ("exclusive",) * (2 + len(others))
+        mix.admin_pause_us = 300_000
+        mix.quiet_us += 60_000_000  # the writer role visits each owner
+
+
+def administer(world):
+    state, rng = world.workload.array(), world.rng
+    hosts = [host for host in world.hosts if host.up and not host.spectator]
+    if state is None or not hosts:
+        return
+    host = rng.choice(hosts)
+    if not state.exclusive or rng.random() < 0.05:
+        change = SetExclusive(state.uuid, not state.exclusive, host.node)
+    elif host.life in state.running:
+        change = StopArray(state.uuid, host.node)
+    else:
+        change = StartArray(state.uuid, node=host.node, migrate=rng.random() < 0.4)
+    world.workload.wish(change, at=host)
+
+
+def check_start(world, host, state):
+    """A host starts an exclusive array beside another one only for a migration."""
+    if not state.exclusive:
+        return
+    world.load["exclusive_starts"] += 1
+    changes = [wish.change for wish in world.workload.wishes.values()]
+    starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
+    users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]
+    migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
+    listed = all(user.life in state.running for user in users)
+    if len(users) > 1 + (migrates and listed):
+        names = ", ".join(user.name for user in users)
+        world.check.fail(f"(4) exclusive {state.name} runs on {names}")
+
+
+def _can_use(host, uuid):
+    array = host.md.arrays.get(uuid) if host.md_up else None
+    return array is not None and not array.closing
+
+
+def second_activation(run):
+    """One node takes the array, and another asks for it."""
+    world, load = run.world, run.world.workload
+    first, second = world.hosts[:2]
+    load.wish(SetExclusive(load.arrays[0], True, first.node))
+    world.after_us(1_000_000, load.wish, StartArray(load.arrays[0], node=second.node))

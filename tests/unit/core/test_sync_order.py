@@ -1,0 +1,42 @@
+"""The writer role follows the most urgent sync, and does not bounce."""
+
+from random import Random
+from types import SimpleNamespace
+
+from mdcluster.core.leader.sync_order import better_writers
+from mdcluster.core.model import Life, SyncKind, SyncPass
+
+
+def syncing(kind, nodes):
+    return SimpleNamespace(sync=SyncPass(1, kind, 0), running=[Life(n, "") for n in nodes])
+
+
+def after(states, writer, turn_over=False):
+    return "".join(sorted(better_writers(states, writer, set("abcd"), turn_over=turn_over)))
+
+
+def test_a_recovery_goes_before_a_check():
+    states = [syncing(SyncKind.CHECK, "a"), syncing(SyncKind.RECOVER, "b")]
+    assert [after(states, writer, True) for writer in "abc"] == ["b", "", "b"]
+
+
+def test_a_shared_array_does_not_keep_the_role():
+    assert after([syncing(SyncKind.RECOVER, "abc"), syncing(SyncKind.CHECK, "b")], "a") == "b"
+
+
+def test_equal_syncs_take_turns():
+    states = [syncing(SyncKind.RECOVER, node) for node in "abc"]
+    assert [after(states, writer) for writer in "abc"] == ["", "", ""]
+    assert [after(states, writer, True) for writer in "abc"] == ["b", "c", "a"]
+
+
+def test_the_role_settles_on_a_node_with_work():
+    rng = Random(1)
+    for _ in range(500):
+        places = [rng.sample("abcd", rng.randint(1, 3)) for _ in range(rng.randint(1, 5))]
+        states = [syncing(rng.choice(list(SyncKind)), nodes) for nodes in places]
+        visited = ["a"]
+        while targets := after(states, visited[-1]):
+            assert not set(targets) & set(visited)
+            visited.append(rng.choice(targets))
+        assert any(visited[-1] in nodes for nodes in places)

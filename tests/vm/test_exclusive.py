@@ -1,0 +1,65 @@
+"""Exclusive arrays on the kernel's md: ext4 moves to a survivor, and a live migration."""
+
+import pytest
+
+from mdcluster.control.verbs import Verb
+from tests.cluster.images import assert_identical
+from tests.vm.cluster.harness import LIMIT_S
+from tests.vm.lab import Disk
+from tests.vm.test_changes import PATH
+from tests.vm.test_per_node import run, with_array
+
+pytestmark = pytest.mark.kernel("6.12")
+
+LAB = {"nodes": 3, "disks": (Disk("d1", 32), Disk("d2", 32))}
+CLUSTER = {"settings": ""}
+MOUNT = f"mkdir -p /tmp/fs && mount -t ext4 {PATH} /tmp/fs"
+WRITE_FILES = """
+set -e; cd /tmp/fs
+for n in $(seq 2000); do seq $n $((n + 999)) >$n; sync $n .; echo $n; done
+"""
+
+
+def test_ext4_moves_to_a_survivor(proof):
+    cluster, lab = proof.cluster, proof.lab
+    proof.in_sync()
+    writer = cluster.writer()
+    owner, survivor = proof.others(writer)
+    run(proof, owner, f"mdcadm --exclusive {PATH} && mkfs.ext4 -qF {PATH} && {MOUNT}")
+    run(proof, survivor, f"mdcadm --activate {PATH}", 1)
+    run(proof, owner, f"mdcadm --deactivate {PATH}", 1)
+    assert with_array(proof) == [owner]
+
+    files = lab[owner].spawn("files", WRITE_FILES)
+    cluster.until(lambda: files.output().count("\n") >= 40, "files are written")
+    assert files.poll() is None
+    count = files.output().count("\n")
+    cluster.power_cut(owner)
+    run(proof, survivor, f"mdcadm --activate {PATH} && {MOUNT}")
+    found = lab[survivor].run(f"cd /tmp/fs && cat $(seq {count})", timeout_s=LIMIT_S).out
+    assert found.split() == [str(n + i) for n in range(1, count + 1) for i in range(1000)]
+    print(f"{count} fsynced files survived")
+
+    cluster.come_back(owner)
+    cluster.until_in_sync()
+    assert cluster.writer() == survivor, "only the owner can have resynced it"
+    run(proof, owner, f"mdcadm --assemble --local {PATH}", 1)
+    assert with_array(proof) == [survivor]
+
+    run(proof, survivor, f"mdcadm --transfer {writer}")
+    for verb in (Verb.FAIL, Verb.REMOVE):
+        cluster.change(verb, "d2")
+    proof.noise("d2")
+    run(proof, writer, f"mdcadm {PATH} --force --add-spare /dev/mapper/d2")
+    cluster.until_in_sync()
+    assert proof.members() == ["d1", "d2"]
+    run(proof, survivor, f"umount /tmp/fs && e2fsck -fn {PATH}")
+
+    # The target of a migration caches a block, which the source then overwrites.
+    run(proof, owner, f"mdcadm --activate --migrate {PATH} && head -c5 {PATH} >/dev/null")
+    run(proof, survivor, f"printf moved | dd of={PATH} conv=fsync")
+    run(proof, owner, f"head -c5 {PATH} | grep -q moved", 1)
+    run(proof, survivor, f"mdcadm --deactivate {PATH}")
+    run(proof, owner, f"head -c5 {PATH} | grep -q moved && mdcadm --deactivate {PATH}")
+    assert with_array(proof) == []
+    assert_identical([cluster.image("d1"), cluster.image("d2")])
