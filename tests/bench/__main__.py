@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, two_nodes, writer
+from tests.bench import daemons, data, split, two_nodes, writer
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
@@ -25,6 +25,7 @@ PARTS: dict[str, Part] = {
     "idle3": lambda base, _: daemons.idle(base, 3),
     "idle5": lambda base, _: daemons.idle(base, 5),
     "client": lambda base, _: daemons.client(base),
+    "split": lambda base, _: split.pause(base),
     "resync": lambda base, _: data.resync(base),
     "nbd": lambda base, _: data.latency(base),
 }

@@ -127,6 +127,15 @@ class Changes:
     def change_re_add(self, array: str, device: str) -> m.Change:
         return m.ReAddMember(m.ArrayId(array), m.DeviceId(device), f"/dev/{device}")
 
+    def change_split(self, array, device):
+        return m.SplitMember(array, device, "snap", "snap", 1)
+
+    def change_rejoin(self, array, device):
+        return m.ReAddMember(array, device, f"/dev/{device}", snapshot="snap")
+
+    def change_reader(self, array, name, word):
+        return m.SetSnapshotReader(array, "snap", self._host(name).node, word == "on")
+
     def change_erase(self, array: str, device: str) -> m.Change:
         """erase r0 d1: the disk, which says that it is, or was, this member."""
         return m.EraseDevice(m.ArrayId(array), m.DeviceId(device), f"/dev/{device}")

@@ -82,6 +82,8 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
     idle = "released" if x.released else "stopped"
     out = [members, f"runs on {lives(x.running)}" if x.active else idle]
     out += ["read-only"] * x.readonly + ["paused"] * (x.paused_s > 0)
+    if x.snapshot:
+        out.append(f"snapshot on {x.snapshot.device}" + " not ready" * x.is_splitting)
     if x.slots:
         out.append("slots " + ", ".join(slot(s) for s in x.slots))
     if not x.trusts_bitmap:

@@ -34,6 +34,7 @@ from mdcluster.core.model import (
 )
 from tests.sim import exclusive, readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
+from tests.sim.splitting import Snapshots
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -53,6 +54,7 @@ class Violation(AssertionError):
 class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
+        self.snapshots = Snapshots(world)
         self.seen: dict[tuple[str, Stamp], Entry] = {}
         self.newest_seen: dict[str, Entry] = {}
         self.applied_newest: dict[str, Entry] = {}  # by some md
@@ -298,6 +300,7 @@ class Checkers:
         if not self._committed(entry):
             self.fail(f"(3) {host.name} takes {entry.key} {entry.stamp} as committed")
         self._shape(entry, newest)
+        self.snapshots.committed(entry.state)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
         if isinstance(entry.state, ClusterState) and entry.state != last:
@@ -372,6 +375,7 @@ class Checkers:
                         f"{leg.device}, which {other.name} still uses"
                     )
         self.acked[array.uuid, write.block] = write.value
+        self.snapshots.acked(array.uuid, write)
 
     def app_read(self, array: MdArray, block: int, value: int, leg: Leg) -> None:
         where = (array.uuid, block)
@@ -545,6 +549,7 @@ class Checkers:
     # --- members, disks ----------------------------------------------------------------------
 
     def disk_written(self, host: Host, disk: Disk) -> None:
+        self.snapshots.written(host, disk)
         if disk.given_back:
             self.fail(f"(3) {host.name} writes to {disk.path}, which was given back")
         listed = any(host.life in state.running for state in self.newest_committed())

@@ -308,6 +308,10 @@ class ArrayShell(Copying):
             prepare = self._prepare_shut if effect.readonly else self._prepare_stop
             self.done(effect, prepare(effect))
             return
+        array = None if effect.claims else self.md(effect.array)
+        if array and any(leg.faulty for write in array.in_flight for leg in write.pending):
+            self.done(effect, Prepared(effect.op, "a faulty member does not answer", (), ()))
+            return
         found: list[tuple[DeviceId, Stamp]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in effect.claims:

@@ -364,6 +364,7 @@ class Run:
             waits.append(f"{uuid} has dirty slots: {state.slots}")
         waits += [f"{uuid} lists {x.boot_id}, dead" for x in state.running if self.world.dead(x)]
         waits += self.world.check.superblocks_behind(state)
+        waits += [f"{uuid} is being split"] * state.is_splitting
         waits += [f"{uuid} has a pending bitmap"] * (state.writes_bitmap != state.trusts_bitmap)
         for host in self.world.hosts:
             if host.spectator or not host.up:
@@ -406,6 +407,8 @@ class Run:
             retiming.edit_files(self)
         elif kind == "exclusive":
             exclusive.administer(self.world)
+        elif kind == "split":
+            self.world.check.snapshots.split_or_rejoin()
         elif kind == "roles":
             self._change_roles()
         else:

@@ -1,0 +1,120 @@
+"""Snapshots: administrators who split and rejoin, invariant 11, and scenes for planted bugs."""
+
+from mdcluster.core.model import (
+    ArrayState,
+    ForgetSnapshot,
+    ReAddMember,
+    SetSnapshotReader,
+    SplitMember,
+)
+from tests.sim.disks import BLOCK_SECTORS
+
+SHARE = 0.15
+"""Of the seeds."""
+
+
+class Snapshots:
+    """Writes are numbered as they begin, so the numbers on a disk tell what it must also hold."""
+
+    def __init__(self, world):
+        self.world = world
+        self._current = {}  # by array
+        self._acked = {}  # by array: block, value, and the newest write begun by then
+        self._frozen = {}  # by array: the data when it became ready
+        self._ending = set()  # a rejoin writes metadata before its commit
+
+    def split_or_rejoin(self):
+        """In a third of the cases the writer dies at some step of it."""
+        world, rng, workload = self.world, self.world.rng, self.world.workload
+        if (state := workload.array()) is None:
+            return
+        if (snapshot := state.snapshot) is None:
+            self.split(state, rng.choice(state.in_sync).device)
+        elif rng.random() < 0.4:
+            node = rng.choice(snapshot.readers or [host.node for host in world.hosts])
+            workload.wish(SetSnapshotReader(state.uuid, snapshot.uuid, node, not snapshot.readers))
+        else:
+            self._ending.add(snapshot.uuid)
+            path = workload.paths.get(snapshot.device, "")
+            rejoin = ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid)
+            workload.wish(rng.choice([rejoin] * 9 + [ForgetSnapshot(state.uuid, snapshot.uuid)]))
+        writers = [host for host in world.hosts if host.up and host.gate_open()]
+        if writers and rng.random() < 1 / 3:
+            world.after_us(int(10 ** rng.uniform(3, 5.6)), self._kill, writers[0])
+
+    def split(self, state, device):
+        name = f"snap{len(self.world.workload.wishes)}"
+        self.world.workload.wish(SplitMember(state.uuid, device, name, name, 1), force=True)
+
+    def _kill(self, host):
+        if host.up:
+            host.crash()
+            self.world.after_us(700_000, lambda: host.up or host.boot())
+
+    def acked(self, array, write):
+        if array in self._acked:
+            self._acked[array].append((write.block, write.value, self.world.workload.last_value))
+
+    def written(self, host, disk):
+        for array in self._frozen:
+            snapshot = self._current[array]
+            if disk.device == snapshot.device and snapshot.uuid not in self._ending:
+                self.world.check.fail(f"(11) {host.name} writes to {snapshot.name}")
+
+    def committed(self, state):
+        if not isinstance(state, ArrayState):
+            return
+        world, array, new = self.world, state.uuid, state.snapshot
+        old, self._current[array] = self._current.get(array), new
+        if array in self._frozen and world.disk_of(old.device).data != self._frozen[array]:
+            world.check.fail(f"(11) {old.name} has changed")
+        if old and (new is None or new.uuid != old.uuid):
+            if old.ready and (old.readers or old.uuid not in self._ending):
+                world.check.fail(f"(11) {old.name} has ended under its users")
+            world.load["snapshots_ended" if old.ready else "splits_failed"] += 1
+            self._frozen.pop(array, None)
+            self._acked.pop(array, None)
+        if new is None or array in self._frozen:
+            return
+        earlier = [(b, value, None) for (a, b), value in world.check.acked.items() if a == array]
+        self._acked.setdefault(array, earlier)
+        if new.ready:
+            data = self._frozen[array] = list(world.disk_of(new.device).data)
+            self._check_cut(state, data[: state.size_sectors // BLOCK_SECTORS])
+
+    def _check_cut(self, state, data):
+        self.world.load["snapshots"] += 1
+        for block, value, begun in self._acked.pop(state.uuid):
+            missing = block < len(data) and data[block] < value
+            if missing and (begun is None or max(data) > begun):
+                self.world.check.fail(
+                    f"(11) {state.snapshot.name} has write {max(data)}, but not write {value}, "
+                    "which was complete before"
+                )
+
+
+def _split_last(world):
+    state = world.array(world.workload.arrays[0])
+    world.check.snapshots.split(state, state.in_sync[-1].device)
+
+
+def one_node_is_late(run):
+    """A follower writes on to the member for a while after the others have dropped it."""
+    world = run.world
+    late = next(host for host in world.hosts if not host.gate_open())
+    late.applies_nothing = True
+    world.after_us(400_000, setattr, late, "applies_nothing", False)
+    _split_last(world)
+
+
+def slow_member(run):
+    """A write to the member is still in flight when all nodes have dropped it."""
+    world = run.world
+    list(world.disks.values())[-1].slow_us = 900_000
+    _split_last(world)
+
+
+def re_added(run):
+    """Somebody takes the snapshot for a failed member."""
+    _split_last(run.world)
+    run.world.after_us(1_000_000, run.world.workload.re_add_member)
