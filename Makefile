@@ -80,6 +80,7 @@ lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (K
 	@$(BIN)/python -m tests.vm.lab up $(if $(KERNEL),--kernel $(KERNEL))
 
 bench: $(READY) ## the figures of docs/PERFORMANCE.md
+	@tests/need-tools.sh fio:fio qemu-nbd:qemu-utils
 	$(BIN)/python -m tests.bench
 
 fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, split, two_nodes, writer
+from tests.bench import daemons, data, embedded, split, two_nodes, writer
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
@@ -28,6 +28,7 @@ PARTS: dict[str, Part] = {
     "split": lambda base, _: split.pause(base),
     "resync": lambda base, _: data.resync(base),
     "nbd": lambda base, _: data.latency(base),
+    "embedded": lambda base, _: embedded.against_qemu(base),
 }
 """In the order of the table."""
 

@@ -1,0 +1,118 @@
+"""The embedded driver against qemu-nbd's quorum driver, each mirroring two files, under fio."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+from tests.bench.figures import Figure, progress
+from tests.bench.lab import Lab, forget_cached, lab, noisy
+from tests.cluster.harness import LIMIT_S
+
+IMAGE_MIB = 272
+SPAN_MIB = 256
+ROUNDS = 3
+ROUND_MS = 300
+DEPTHS = (1, 16)
+LOADS = (  # label, fio's rw and bs, aim
+    ("1 MiB sequential write", "write", "1M", 0.8),
+    ("1 MiB sequential read", "read", "1M", 0.8),
+    ("4 KiB random write", "randwrite", "4k", 0.5),
+    ("4 KiB random read", "randread", "4k", 0.5),
+)
+
+
+@dataclass(frozen=True)
+class Server:
+    socket: Path
+    pid: int
+
+    def cpu_s(self) -> float:
+        return time.clock_gettime(~self.pid << 3 | 2)  # what clock_getcpuclockid(3) returns
+
+
+@dataclass(frozen=True)
+class Sample:
+    iops: float
+    cpu_us: float  # of the server, per request
+
+
+def against_qemu(base: Path) -> list[Figure]:
+    """Each ratio is the median over rounds in which the two servers run back to back."""
+    figures = []
+    with lab(base, 3) as cluster, _qemu(cluster, base / "qemu.sock") as qemu:
+        ours = _embedded(cluster)
+        for label, rw, bs, aim in LOADS:
+            for depth in DEPTHS:
+                what = f"{label}, depth {depth}"
+                progress(f"embedded driver and qemu-nbd: {what}")
+                if "write" in rw:  # sets the bitmap's bits, as a longer run would have
+                    _fio(ours, "randwrite", "4k", 32)
+                samples: dict[Server, list[Sample]] = {ours: [], qemu: []}
+                for number in range(ROUNDS):
+                    for server in (qemu, ours) if number % 2 else (ours, qemu):
+                        samples[server].append(_fio(server, rw, bs, depth))
+                figures.append(_figure(what, aim, samples[ours], samples[qemu]))
+    return figures
+
+
+def _figure(what: str, aim: float, ours: list[Sample], theirs: list[Sample]) -> Figure:
+    ratios = [one.iops / two.iops for one, two in zip(ours, theirs, strict=True)]
+    iops = " / ".join(f"{median(s.iops for s in side):.0f}" for side in (ours, theirs))
+    cpu = " / ".join(f"{median(s.cpu_us for s in side):.0f}" for side in (ours, theirs))
+    note = f"{min(ratios):.2f} to {max(ratios):.2f}; {iops} IOPS; {cpu} us CPU per request"
+    return Figure("embedded / qemu-nbd", what, median(ratios), "ratio", aim, "at_least", note)
+
+
+def _images(cluster: Lab, name: str) -> list[Path]:
+    images = [noisy(cluster.image(f"{name}{leg}", IMAGE_MIB), IMAGE_MIB) for leg in range(2)]
+    forget_cached(*images)
+    return images
+
+
+def _embedded(cluster: Lab) -> Server:
+    cluster.make("fio", _images(cluster, "md"), clean=True)
+    follower = cluster.others(cluster.writer())[0]
+    return Server(follower.base / "run" / "nbd" / "fio.sock", follower.pid)
+
+
+@contextmanager
+def _qemu(cluster: Lab, socket: Path) -> Iterator[Server]:
+    # fifo reads one leg, as RAID1 does; the default reads both and compares them.
+    options = ["driver=quorum", "vote-threshold=1", "read-pattern=fifo"]
+    for leg, image in enumerate(_images(cluster, "qemu")):
+        options += [f"children.{leg}.driver=raw", f"children.{leg}.file.filename={image}"]
+    command = ["qemu-nbd", "--cache=none", "--persistent", f"--socket={socket}", "--image-opts"]
+    command = [*_scheduled_like(cluster.writer().pid), *command, ",".join(options)]
+    with subprocess.Popen(command) as process:
+        try:
+            cluster.until(socket.exists, "qemu-nbd listens")
+            yield Server(socket, process.pid)
+        finally:
+            process.terminate()
+
+
+def _scheduled_like(pid: int) -> list[str]:
+    """As root the daemon has real-time priority, which must not count as speed."""
+    priority = os.sched_getparam(pid).sched_priority
+    return ["chrt", "--rr", str(priority)] if priority else []
+
+
+def _fio(server: Server, rw: str, bs: str, depth: int) -> Sample:
+    command = [
+        *_scheduled_like(server.pid),
+        "fio", "--name=bench", "--ioengine=nbd", f"--uri=nbd+unix:///?socket={server.socket}",
+        f"--rw={rw}", f"--bs={bs}", f"--iodepth={depth}", f"--size={SPAN_MIB}M",
+        "--time_based", f"--runtime={ROUND_MS}ms", "--output-format=json",
+    ]  # fmt: skip
+    before_s = server.cpu_s()
+    output = subprocess.check_output(command, text=True, timeout=LIMIT_S)
+    cpu_s = server.cpu_s() - before_s
+    job = json.loads(output[output.index("{") :])["jobs"][0]  # after the engine's greeting
+    result = job[rw.removeprefix("rand")]
+    return Sample(result["iops"], 1e6 * cpu_s / result["total_ios"])
