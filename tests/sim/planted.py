@@ -49,10 +49,10 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.rules import arrays, bitmaps
+from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import array_scenes, exclusive, hiccups, hosts, readding, retiming, scenes
+from tests.sim import array_scenes, exclusive, hiccups, hosts, readding, retiming, scenes, splitting
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -654,6 +654,21 @@ PLANTED: dict[str, Planted] = {
         ((FailMember, "io_error", property(lambda self: True, lambda self, value: None)),),
         scenes.mix_of(readding.failed_by_hand_in_outage, quirks=Quirks(re_add_delay_ms=200)),
         "(3)",
+    ),
+    "split_resumes_node_by_node": Planted(
+        ((Replica, "may_release", lambda self, key: key in self.applied),),
+        scenes.mix_of(splitting.one_node_is_late),
+        "(11)",
+    ),
+    "split_settles_over_writes_in_flight": Planted(
+        ((Preparing, "_need_of_runners", lambda self, change, state: None),),
+        scenes.mix_of(splitting.slow_member),
+        "(11)",
+    ),
+    "snapshot_is_re_added": Planted(
+        ((snapshots, "snapshot_refusal", lambda state, change, force: ""),),
+        scenes.mix_of(splitting.re_added),
+        "(11)",
     ),
     "members_are_erased": Planted(
         ((Evaluation, "_erase_refusal", lambda self, change, first: None),),

@@ -102,6 +102,8 @@ def one_node_is_late(run):
     """A follower writes on to the member for a while after the others have dropped it."""
     world = run.world
     late = next(host for host in world.hosts if not host.gate_open())
+    for array in late.md.arrays.values():
+        array.pinned = True  # or its stale reads would break invariant 5 first
     late.applies_nothing = True
     world.after_us(400_000, setattr, late, "applies_nothing", False)
     _split_last(world)
@@ -111,7 +113,7 @@ def slow_member(run):
     """A write to the member is still in flight when all nodes have dropped it."""
     world = run.world
     list(world.disks.values())[-1].slow_us = 900_000
-    _split_last(world)
+    world.after_us(100_000, _split_last, world)
 
 
 def re_added(run):

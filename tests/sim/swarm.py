@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.events import Line, LinesChanged
 from mdcluster.core.timing import Timing
-from tests.sim import exclusive, retiming
+from tests.sim import exclusive, retiming, splitting
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
@@ -159,6 +159,8 @@ def random_mix(seed: int) -> Mix:
     if Random(f"timings {seed}").random() < retiming.SHARE:
         mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
     mix.faults += ("store_slow",) * (Random(f"slow {seed}").random() < SLOW_STORES)
+    if Random(f"split {seed}").random() < splitting.SHARE:
+        mix.admin += ("split",) * (1 + len(mix.admin) // 2)
     _vary_arrays(mix, Random(seed * 69_069 + 11))
     exclusive.vary(mix, seed)
     return mix

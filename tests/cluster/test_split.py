@@ -1,0 +1,144 @@
+"""--split and --rejoin, through mdcadm and real daemons."""
+
+import json
+
+import pytest
+
+from mdcluster.tools.mdcadm import main
+from tests.cluster.chain import Chain, point_in_time
+from tests.cluster.images import assert_identical
+from tests.cluster.proof import ProofCluster, copying, marks
+from tests.nbd_client import NbdClient, NbdRequestError
+from tests.unit.tools.schemas import check
+
+pytestmark = pytest.mark.cluster
+SPLIT = "--split /dev/md/r --name=snap"
+
+
+class Admin:
+    """An array r on a new cluster, and mdcadm on its nodes."""
+
+    def __init__(self, cluster, capsys, legs, voters):
+        self._cluster, self._capsys = cluster, capsys
+        cluster.start_all()
+        self.images = [cluster.image(f"m{leg}", 24) for leg in range(legs)]
+        paths = " ".join(map(str, self.images))
+        self.run("a", f"-C r -l1 -n{legs} --assume-clean --bitmap-chunk=1M {paths}")
+        cluster.until(lambda: len(cluster.detail("r").running) == voters, "all voters run r")
+
+    def run(self, node, line, code=0):
+        returned = main([*line.split(), f"--socket={self._cluster[node].socket}"])
+        out, err = self._capsys.readouterr()
+        assert returned == code, err
+        return err if code else out
+
+    def json(self, node, line, schema="change", code=0):
+        document = json.loads(self.run(node, f"{line} --json", code))
+        check(schema, document)
+        return next(iter(document.values()))[0]
+
+    def refused(self, node, line, text):
+        message = self.run(node, line, 1)
+        assert text in message and message.count("\n") == 1, message
+
+
+async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):
+    with ProofCluster(tmp_path) as cluster:
+        lines = cluster.clusterips.read_text()
+        cluster.clusterips.write_text(lines.replace(" c\n", " c spectator\n"))
+        admin = Admin(cluster, capsys, legs=3, voters=2)
+        leg, daemons = admin.images[0], cluster.living
+        with Chain(cluster.sockets("r", "ab").values()) as chain:
+            chain.progress()
+            assert "suspend writes" in admin.run("a", f"{SPLIT} --dry-run")
+            assert cluster.detail("r").snapshot is None
+            first = chain.acknowledged
+            snapshot = admin.json("c", f"{SPLIT} {leg}")["snapshot"]
+            last, frozen = chain.acknowledged, leg.read_bytes()
+            assert snapshot["ready"] and snapshot["by_bitmap"] and snapshot["pause_ms"] > 0
+            chain.progress()
+            for node in "ca":
+                admin.run(node, "--assemble /dev/md/snap")
+                assert first <= await point_in_time(cluster.proof(node).nbd("snap")) <= last + 1
+        assert admin.json("a", "--detail snap", "detail")["running"] == ["a", "c"]
+        assert f"split   {leg}" in admin.run("a", "--detail r")
+        async with await NbdClient.connect(cluster.proof("c").nbd("snap")) as client:
+            with pytest.raises(NbdRequestError):
+                await client.write(0, bytes(4096))
+            admin.refused("c", "--stop snap", "in use")
+            admin.refused("b", "--rejoin snap --force", "in use on a, c")
+        for node in "ac":
+            admin.run(node, "--stop snap")
+        assert admin.json("b", "--rejoin snap --dry-run")["state"] == "planned"
+        assert leg.read_bytes() == frozen
+
+        before = marks(daemons)
+        admin.run("c", "--rejoin snap")
+        assert cluster.until_in_sync("r").snapshot is None
+        copied = copying(daemons, "recover", before)
+        assert [copied.covered(member) for member in copied.sectors_by_member] == [2048]
+        assert_identical(admin.images)
+
+
+def test_wrong_requests_change_nothing(tmp_path, capsys):
+    with ProofCluster(tmp_path, nodes=1) as cluster:
+        admin = Admin(cluster, capsys, legs=2, voters=1)
+        (kept, leg), spare = admin.images, cluster.image("spare", 24)
+        assert "--name=SNAP" in admin.run("a", "--split r", 2)
+        admin.refused("a", SPLIT, "no redundancy")
+        admin.refused("a", f"{SPLIT} {spare}", "not a member")
+        admin.refused("a", "--split r --name=r --force", "name is taken")
+        admin.refused("a", "--rejoin r", "no snapshot r")
+        admin.run("a", f"{SPLIT} --force")
+        frozen = leg.read_bytes()
+        admin.refused("a", f"-C snap -l1 -n2 {spare} missing", "taken by a snapshot")
+        for line in (f"r --add {spare}", "r --remove faulty", "r --re-add faulty"):
+            admin.run("a", line)
+        harmful = [
+            *(f"r --{verb} {leg}" for verb in ("add", "re-add", "remove")),
+            f"--zero-superblock {leg}",
+            f"-C other -l1 -n2 {leg} missing",
+            "--split r --name=second",
+            "--grow r --size=4M",
+            "--release r",
+            "--readwrite snap",
+        ]
+        for then in ("--stop r", "--assemble r --force"):
+            for line in harmful:
+                assert "snapshot" in admin.run("a", f"{line} --force", 1 + ("zero" in line)), line
+            admin.run("a", f"--zero-superblock --force {kept}", 2)
+            admin.run("a", then)
+        assert [m.state for m in cluster.detail("r").members] == ["in_sync", "faulty", "spare"]
+        assert leg.read_bytes() == frozen
+
+        admin.run("a", "--pause r")
+        admin.run("a", "--forget snap")
+        admin.refused("a", f"{SPLIT} --force", "degraded")
+        admin.run("a", "--resume r")
+        cluster.until_in_sync("r")
+        assert [m.state for m in cluster.detail("r").members] == ["in_sync", "in_sync", "faulty"]
+
+
+async def test_the_writer_dies_and_a_reader_is_lost(tmp_path, capsys):
+    """With one copy left, a crash costs the bitmaps: the rejoin copies everything."""
+    with ProofCluster(tmp_path) as cluster:
+        admin = Admin(cluster, capsys, legs=2, voters=3)
+        writer = cluster.writer()
+        one, other = "abc".replace(writer.name, "")
+        with Chain(cluster.sockets("r", (one, other)).values()) as chain:
+            chain.progress()
+            admin.run(writer.name, f"{SPLIT} --force")
+            admin.run(writer.name, "--assemble snap")
+            newest = await point_in_time(writer.nbd("snap"))
+            writer.kill()
+            cluster.until_running("r", (one, other))
+            chain.progress()
+        assert not cluster.until_in_sync("r").snapshot.by_bitmap
+        admin.run(one, "--assemble snap")
+        assert await point_in_time(cluster.proof(one).nbd("snap")) == newest
+        admin.refused(other, "--forget snap --force", f"in use on {one};")
+        admin.run(one, "--stop snap")
+        admin.refused(one, "--rejoin snap", "not connected")
+        admin.run(one, "--rejoin snap --force")
+        cluster.until_in_sync("r")
+        assert_identical(admin.images)
