@@ -13,7 +13,7 @@ from typing import Final
 
 from mdcluster.core.model import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.state import Attached, KernelState
+from mdcluster.md.kernel.state import Attached, KernelState, status_of
 from mdcluster.workers import AccessLateError, Workers
 
 INTERVAL_S: Final = 2.0
@@ -65,7 +65,10 @@ class FlushMonitor:
         finally:
             del self._flushing[member]
         self._flushed_sectors[member] = sectors
-        if why and _in_use(member) and member in array.members.values() and array in self._arrays():
+        if not (why and _in_use(member) and member in array.members.values()):
+            return
+        status = status_of(member)  # what md has noticed, the watcher reports
+        if array in self._arrays() and not (status.faulty or status.blocked):
             self._report(array.state.uuid, member.device, why)
 
 

@@ -19,7 +19,8 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
     for name in ("hangs", "idle", "faulty", "good", "bad"):
         (tmp_path / name).touch()
         entry = SimpleNamespace(device=name, role=0)
-        counters = SimpleNamespace(sectors_written=0 if name == "idle" else 8)
+        written = 0 if name == "idle" else 8
+        counters = SimpleNamespace(sectors_written=written, flags={"in_sync"}, unacknowledged=())
         path = str(tmp_path / name)
         members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
     array = SimpleNamespace(members=members, read_only=False, state=SimpleNamespace(uuid="r"))

@@ -1,0 +1,72 @@
+"""ext4 on a member that takes no flushes and one whose flushes start to fail."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from mdcluster.control.verbs import Verb
+from tests.cluster.images import assert_identical
+from tests.vm.cluster.harness import VmCluster
+from tests.vm.lab import Disk, Guest, Lab
+
+LAB = {"nodes": 2, "disks": tuple(Disk(f"d{n}", 24) for n in range(1, 5))}
+# dm-delay sends flushes to its third device. dm-error would accept them, dm-flakey does not.
+FAIL_FLUSHES = """
+disk=/dev/disk/lab/$0
+echo 0 $1 flakey $disk 0 0 86400 | dmsetup create down-$0
+echo 0 $1 delay $disk 0 0 $disk 0 0 /dev/mapper/down-$0 0 0 | dmsetup load $0
+dmsetup suspend --noflush --nolockfs $0
+dmsetup resume $0
+"""
+NO_CACHE = """
+for disk in d1 d3; do
+    number=$(dmsetup info -c --noheadings -o major,minor $disk)
+    echo write through >/sys/dev/block/$number/queue/write_cache
+done
+"""
+WRITE = "for n in 1 2 3; do dd if=/bin/sh of=/mnt/$0$n conv=fsync; done"
+pytestmark = pytest.mark.kernel("6.12")
+
+
+@pytest.fixture
+def cluster(lab: Lab) -> Iterator[VmCluster]:
+    made = VmCluster(lab, "")
+    yield made
+    print(made.logs(40))
+
+
+def lose_flushes(cluster: VmCluster, guest: Guest, array: str, good: str, bad: str) -> None:
+    guest.run(f"mkfs.ext4 -q -E nodiscard /dev/md/{array} && mount /dev/md/{array} /mnt")
+    guest.run(["sh", "-ec", WRITE, "before"])
+    guest.run(["sh", "-ec", FAIL_FLUSHES, bad, str(guest.disks[bad].sectors)])
+    guest.run(["sh", "-ec", WRITE, "during"])
+    wanted = {good: "in_sync", bad: "faulty"}
+    took_s = cluster.until(lambda: cluster.members(array) == wanted, f"{bad} fails", 20)
+    print(f"{bad} failed {took_s:.1f} s after the last fsync")
+    guest.run(["sh", "-ec", WRITE, "after"])
+    guest.run(f"umount /mnt && e2fsck -fn /dev/md/{array} && mount -r /dev/md/{array} /mnt")
+    same = guest.run("for f in /mnt/*[123]; do cmp $f /bin/sh && echo $f; done; umount /mnt")
+    assert len(same.out.split()) == 9
+    assert all("(F)" in cluster.mdstat(name, array) for name in cluster.daemons)
+
+
+def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
+    lab.each(lambda guest: guest.run(["sh", "-ec", NO_CACHE]))
+    writer = cluster.start_all()
+    (follower,) = (guest for guest in lab.guests if guest.name != writer)
+
+    # Without a bitmap a follower writes no metadata: only the daemon's flush sees the error.
+    cluster.create("bare", "d1", "d2", options="--assume-clean --bitmap=none")
+    detail = follower.run("mdcadm --detail /dev/md/bare").out
+    print(detail)
+    assert "Member 0 Cache : write through" in detail
+    assert "Member 1 Cache : write back" in detail
+    lose_flushes(cluster, follower, "bare", "d1", "d2")
+    assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("flush:")
+
+    cluster.create("data", "d3", "d4", options="--assume-clean")
+    lose_flushes(cluster, lab[writer], "data", "d3", "d4")
+    lab[writer].disks["d4"].heal()
+    cluster.change(Verb.READD, "d4")  # md still holds it
+    cluster.until(lambda: cluster.members()["d4"] == "in_sync", "d4 recovers")
+    assert_identical([lab.image("d3"), lab.image("d4")])
