@@ -279,6 +279,9 @@ class Run:
         world = self.world
         world.workload.io_until_us = 0
         world.run_until(world.now_us + SECOND_US)
+        # A late Abandon may just have let waiting writes go.
+        arrays = [array for host in world.hosts if host.md_up for array in host.md.arrays.values()]
+        world.run_until(world.now_us + SECOND_US, lambda: not any(a.in_flight for a in arrays))
         world.check.periodic()
         for uuid in world.workload.arrays:
             state = world.array(uuid)
