@@ -3,7 +3,14 @@
 from dataclasses import replace
 
 from mdcluster.control.verbs import ActivateArgs, ExclusiveArgs, Verb
-from mdcluster.core.model import CreateArray, NodeId, SetExclusive, StartArray, StopArray
+from mdcluster.core.model import (
+    ArrayState,
+    CreateArray,
+    NodeId,
+    SetExclusive,
+    StartArray,
+    StopArray,
+)
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.exclusive import not_exclusive
 from mdcluster.core.view import NodeView
@@ -22,7 +29,8 @@ def exclusive_change(verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeV
         )
     if verb is not Verb.DEACTIVATE:
         return Wish(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
-    if not state.exclusive:
+    stored = (entry.state for entry in view.entries if entry.key == state.uuid)  # may be newer
+    if not any(isinstance(s, ArrayState) and s.exclusive for s in (state, *stored)):
         raise RequestError(not_exclusive(state.name))
     return Wish(StopArray(state.uuid, _data_node(view, f"deactivate {state.name}")))
 

@@ -125,3 +125,18 @@ def test_libvirt_hook_and_resource_agent(tmp_path, monkeypatch):
         assert agent("c", "stop") == (0, "b")
         assert hook("b", "release") == (0, "")
         assert agent("c", "start") == (0, "c")
+
+
+def test_a_spectator_has_no_device(tmp_path):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.clusterips.write_text(
+            cluster.clusterips.read_text().replace(" c\n", " c spectator\n")
+        )
+        cluster.start_all()
+        create(cluster, "a", "r", noisy_images(cluster), "--assume-clean")
+        cluster.until(lambda: serving(cluster) == "abc", "the spectator serves it")
+        done(mdcadm(cluster, "a", "--exclusive", "r"))
+        cluster.until(lambda: serving(cluster) == "a", "the spectator has stopped it")
+        assert "spectator" in refusal(cluster, "c", "--activate", "r")
+        done(mdcadm(cluster, "a", "--exclusive", "r", "--deactivate", "r"))
+        assert serving(cluster) == ""

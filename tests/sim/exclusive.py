@@ -40,7 +40,8 @@ def check_start(world, host, state):
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
-    listed = all(user.life in state.running for user in users)
+    newest = world.check.committed_newest[state.uuid].state  # the host may be lagging
+    listed = any(all(user.life in s.running for user in users) for s in (state, newest))
     if len(users) > 1 + (migrates and listed):
         names = ", ".join(user.name for user in users)
         world.check.fail(f"(4) exclusive {state.name} runs on {names}")

@@ -7,7 +7,7 @@ from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import LIMIT_S
 from tests.vm.lab import Disk
 from tests.vm.test_changes import PATH
-from tests.vm.test_per_node import run, with_array
+from tests.vm.test_per_node import run
 
 pytestmark = pytest.mark.kernel("6.12")
 
@@ -18,6 +18,12 @@ WRITE_FILES = """
 set -e; cd /tmp/fs
 for n in $(seq 2000); do seq $n $((n + 999)) >$n; sync $n .; echo $n; done
 """
+
+
+def with_array(proof):
+    return [
+        g.name for g in proof.lab.guests if g.run("grep -qs md_data /proc/mdstat", check=False).ok
+    ]
 
 
 def test_ext4_moves_to_a_survivor(proof):
@@ -43,14 +49,15 @@ def test_ext4_moves_to_a_survivor(proof):
     cluster.come_back(owner)
     cluster.until_in_sync()
     assert cluster.writer() == survivor, "only the owner can have resynced it"
-    run(proof, owner, f"mdcadm --assemble --local {PATH}", 1)
+    refusal = lab[owner].run(f"mdcadm --assemble --local {PATH}", timeout_s=LIMIT_S, check=False)
+    assert f"active on {survivor}" in refusal.err
     assert with_array(proof) == [survivor]
 
     run(proof, survivor, f"mdcadm --transfer {writer}")
     for verb in (Verb.FAIL, Verb.REMOVE):
         cluster.change(verb, "d2")
     proof.noise("d2")
-    run(proof, writer, f"mdcadm {PATH} --force --add-spare /dev/mapper/d2")
+    run(proof, writer, f"mdcadm {PATH} --add-spare /dev/mapper/d2 --force")
     cluster.until_in_sync()
     assert proof.members() == ["d1", "d2"]
     run(proof, survivor, f"umount /tmp/fs && e2fsck -fn {PATH}")
