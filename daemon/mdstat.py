@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.control.arrays import MdstatData
-from mdcluster.control.mdstat import mdstat
+from mdcluster.control.mdstat import MdstatText
 from mdcluster.core.model import ArrayState
 from mdcluster.daemon.overlay import Overlay
 from mdcluster.runtime import observe
@@ -55,6 +55,7 @@ class MdstatCopy:
         self._kernel = _KernelFile(bind or KERNEL_FILE, own)
         self._workers = Workers()  # the kernel may not answer
         self._text = ""
+        self._renderer = MdstatText()
         self._cost_s = 0.0
         self._problem = ""
         self._changed = asyncio.Event()
@@ -121,7 +122,7 @@ class MdstatCopy:
     def _publish(self, data: MdstatData) -> None:
         if self._overlay is not None and not self._text:
             self._overlay.clear()
-        text = mdstat(data.arrays, self._kernel.read())
+        text = self._renderer.render(data.arrays, self._kernel.read())
         if text != self._text:
             _replace(self._file, text.encode())
             if self._overlay is not None:

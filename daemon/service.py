@@ -35,6 +35,7 @@ from mdcluster.core.events import (
     TimingChanged,
 )
 from mdcluster.core.features import FIRST_LEVEL, LEVEL
+from mdcluster.core.local.departures import shutdown_extra_ms
 from mdcluster.core.model import (
     ArrayId,
     ArrayState,
@@ -46,7 +47,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
-from mdcluster.core.view import NodeView, view_of
+from mdcluster.core.view import NodeView
 from mdcluster.daemon.fencing import start_fencing
 from mdcluster.daemon.host import doubts
 from mdcluster.daemon.keys import plain_text_warnings
@@ -64,8 +65,8 @@ from mdcluster.members import Members
 from mdcluster.members.places import PLACES
 from mdcluster.mesh.hello import Hello
 from mdcluster.requests import Requests
-from mdcluster.requests.views import names_of, states_of
-from mdcluster.runtime import observe
+from mdcluster.requests.views import states_of
+from mdcluster.runtime import naming, observe
 from mdcluster.runtime.changes import Changes
 from mdcluster.runtime.executor import Executor
 from mdcluster.runtime.handler import Handler, Surroundings
@@ -75,6 +76,7 @@ from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.snapshots import LocalSnapshots, inherit_arrays
 from mdcluster.runtime.store import StartRecord, Store
+from mdcluster.runtime.view_cache import ViewCache
 from mdcluster.version import VERSION
 from mdcluster.witness.service import Witnesses
 from mdcluster.workers import told_of_threads
@@ -128,7 +130,7 @@ class Service:
             self._notifier.tell("READY=1", f"STATUS=node {self._place.line.name}")
             telling = asyncio.create_task(self._tell_systemd(runtime))
             warning = asyncio.create_task(self._warn())
-            await self._until_stopped(runtime)
+            await self._until_stopped(runtime, view)
             _tell_left_running(runtime, view)
             telling.cancel()
             warning.cancel()
@@ -241,6 +243,7 @@ class Service:
             in_use=lambda: driver.in_use,
             places=settings.paths.state_dir / PLACES,
             alone=here_alone,
+            in_use_by=driver.in_use_by,
         )
         owned.push_async_callback(self._close_devices, driver, members)
         journal = TimedJournal(store, str(store.path))
@@ -436,7 +439,7 @@ class Service:
         journal: TimedJournal,
     ) -> MdstatCopy:
         """The mesh and the control socket; before them nothing can happen."""
-        paths, view = self._settings.paths, partial(view_of, node, with_waits=False)
+        paths, view = self._settings.paths, ViewCache(node, runtime)
         handler: Handler  # it tells the copy what to show, and waits until that is shown
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
@@ -465,14 +468,16 @@ class Service:
         )
         runtime.inquiry.local_waits = handler.local_waits
         entries = node.ledger.entries.values()
-        runtime.on_commit = Changes(entries, handler.names, partial(_boots, runtime, view)).take
+        names = partial(naming.commit_names, node, members.registry)
+        runtime.on_commit = Changes(entries, names, partial(naming.boots, node, runtime)).take
         for text in group_warnings(self._settings.control.read_group):
             log.warning("%s", text)
         read_gid = group_id(self._settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
         name = self._place.line.name
         self._streams = tuple(
-            observe.EventStream(sink, name, partial(_name_of, view)) for sink in (server, history)
+            observe.EventStream(sink, name, partial(naming.name_of, node))
+            for sink in (server, history)
         )
         if listen := self._settings.metrics.listen:
             from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
@@ -492,20 +497,20 @@ class Service:
 
     # --- end -------------------------------------------------------------------------------
 
-    async def _until_stopped(self, runtime: Runtime) -> None:
+    async def _until_stopped(self, runtime: Runtime, view: Callable[[], NodeView]) -> None:
         """Until the core ended by itself, or was asked to and had its time."""
         asked = asyncio.create_task(self._stop.wait())
         ended = asyncio.create_task(runtime.ended.wait())
         await asyncio.wait([asked, ended], return_when=asyncio.FIRST_COMPLETED)
         asked.cancel()
+        deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
+            deadline_s += shutdown_extra_ms(len(view().states)) / 1000
             runtime.feed(ShutdownAsked())
-            await asyncio.wait([ended], timeout=STOP_DEADLINE_S)
+            await asyncio.wait([ended], timeout=deadline_s)
         ended.cancel()
         if not runtime.ended.is_set():
-            log.warning(
-                "clean shutdown did not finish within %g s; exiting anyway", STOP_DEADLINE_S
-            )
+            log.warning("clean shutdown did not finish within %g s; exiting anyway", deadline_s)
         elif runtime.fault is None:
             log.info("stopped cleanly")
 
@@ -561,20 +566,6 @@ class Service:
             if runtime.steps != steps:
                 self._notifier.tell("WATCHDOG=1")
             await asyncio.sleep(self._notifier.watchdog_s / 3)
-
-
-def _name_of(view: Callable[[], NodeView], uuid: str) -> str | None:
-    """Of a node or an array that is known now."""
-    seen = view()
-    arrays = {str(state.uuid): state.name for state in states_of(seen)}
-    return arrays.get(uuid) or names_of(seen).get(NodeId(uuid))
-
-
-def _boots(runtime: Runtime, view: Callable[[], NodeView]) -> dict[str, str]:
-    """The names of the nodes that are there, by the boots that they are in."""
-    names = names_of(view())
-    lives = (runtime.me, *runtime.lives.values())
-    return {life.boot_id: names.get(life.node, life.node) for life in lives}
 
 
 def _tell_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:

@@ -8,11 +8,12 @@ from typing import Final
 
 NUMBERS: Final = 512
 """The kernel gives the minors from here on to arrays called md_NAME (md.c, mddev_alloc_unit)."""
+_NUMERALS: Final = frozenset(map(str, range(NUMBERS)))
 
 
 def is_number(name: str) -> bool:
     """Whether an array of this name can be `/dev/mdN`: 0 to 511, written as the kernel does."""
-    return name in map(str, range(NUMBERS))
+    return name in _NUMERALS
 
 
 def kernel_names(name: str) -> tuple[str, ...]:

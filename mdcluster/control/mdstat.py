@@ -46,24 +46,43 @@ def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
     kernel: what the file of this host's kernel says. Its arrays that are not the cluster's come
     first, as they are; those it runs for the cluster are left out: the cluster knows them better.
     """
-    arrays = [array._replace(device=_device(array, kernel)) for array in arrays]
-    names, others, unused = _shown_through(kernel, {array.device for array in arrays})
-    needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
-    names += [name for name in dict.fromkeys(needed) if name not in names]
-    lines = [f"{_HEAD} {''.join(f'[{name}] ' for name in names)}", *others]
-    for array in arrays:
-        lines += _array(array)
-    return "\n".join([*lines, unused]) + "\n"
+    return MdstatText().render(arrays, kernel)
 
 
-def _device(array: MdstatArray, kernel: str) -> str:
-    """Array 0 runs as `md_0` on a host that has, or had, an `md0` of its own."""
+class MdstatText:
+    """Renders the file repeatedly, reusing the text of each array that is the same object."""
+
+    def __init__(self) -> None:
+        self._kernel = ""
+        self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # by id: array, device, text
+
+    def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
+        known = self._texts if kernel == self._kernel else {}
+        seconds = dict(re.findall(r"^(\S+) : .*\n(?=(.*))", kernel, re.MULTILINE))
+        texts = [known.get(id(array)) or _rendered(array, seconds) for array in arrays]
+        self._kernel, self._texts = kernel, {id(one[0]): one for one in texts}
+        names, others, unused = _shown_through(kernel, {device for _, device, _ in texts})
+        needed = [f"raid{array.level}" for array in arrays] if names else _PERSONALITIES
+        names += [name for name in dict.fromkeys(needed) if name not in names]
+        head = f"{_HEAD} {''.join(f'[{name}] ' for name in names)}"
+        return "\n".join([head, *others, *[text for _, _, text in texts], unused]) + "\n"
+
+
+def _rendered(array: MdstatArray, seconds: dict[str, str]) -> tuple[MdstatArray, str, str]:
+    device = _device(array, seconds)
+    return array, device, "\n".join(_array(array._replace(device=device)))
+
+
+def _device(array: MdstatArray, seconds: dict[str, str]) -> str:
+    """Array 0 runs as `md_0` on a host that has, or had, an `md0` of its own.
+
+    seconds: the second line of each of the kernel's arrays.
+    """
     fallback = kernel_names(array.name)[-1]
     if not array.name or array.device == fallback:
         return array.device
-    entry = re.search(rf"^{re.escape(array.device)} : .*\n.*", kernel, re.MULTILINE)
-    taken = entry is not None and not _is_ours(entry[0].splitlines())
-    return fallback if taken or f"\n{fallback} : " in kernel else array.device
+    taken = array.device in seconds and _OURS not in f"{seconds[array.device]} "
+    return fallback if taken or fallback in seconds else array.device
 
 
 def _shown_through(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:

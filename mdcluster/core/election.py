@@ -21,6 +21,7 @@ newest of each over its vote quorum and commits all again in its own term.
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 
+from mdcluster.core import vote_parts
 from mdcluster.core.effects import OpenGate, ShutGate
 from mdcluster.core.env import Env
 from mdcluster.core.ledger import Ledger, is_quorum, may_vote
@@ -79,6 +80,7 @@ class Election:
         self.withhold_until_ms = 0
         self._was_voter = False
         self._votes: dict[NodeId, Vote] = {}
+        self._partial_votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
         self._campaign_term = 0  # the term whose votes this node is counting
         self._storing: tuple[int, int] | None = None  # term and time of a vote not yet durable
@@ -322,7 +324,8 @@ class Election:
         self.role = Role.FOLLOWER
         self._forget_writer()
         self._ledger.enter(msg.term, sender.node)
-        self._env.send(sender.node, self._vote(True, ""))
+        for part in vote_parts.split(self._vote(True, "")):
+            self._env.send(sender.node, part)
         # This empty vote comes back through the lane once the real one is durable.
         self._storing = msg.term, self._env.now_ms
         self._env.send(self._env.me.node, Vote(msg.term, False, "", (), ()))
@@ -356,7 +359,11 @@ class Election:
             return
         if self.broken:  # since it stood
             return
-        self._votes[sender.node] = msg
+        vote = vote_parts.merge(self._partial_votes.pop(sender.node, None), msg)
+        if not vote_parts.is_complete(vote):
+            self._partial_votes[sender.node] = vote
+            return
+        self._votes[sender.node] = vote
         newest = self._newest()
         if self._has_won(newest):
             self._win(newest)

@@ -4,6 +4,7 @@ Rules of this file: stamps never go back; everything stored is asked to be persi
 same step; whether an entry is committed is not known here (see commits.py and replica.py).
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 from mdcluster.core.effects import PersistEntry, PersistPromise
@@ -43,6 +44,7 @@ class Ledger:
         self._cluster_name = cluster_name
         self.entries = without_gone(self.entries, self.cluster)
         self._runners: frozenset[Life] | None = None  # of these entries, once somebody asked
+        self._arrays_of: Counter[Life] = Counter()  # valid with _runners
         self.on_cluster: Callable[[], None] = lambda: None
 
     # --- terms ---------------------------------------------------------------------------
@@ -79,8 +81,18 @@ class Ledger:
         """Every life that may write to some array. Asked for in each step."""
         if self._runners is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
-            self._runners = frozenset(life for state in states for life in state.running)
+            self._arrays_of = Counter(life for state in states for life in state.running)
+            self._runners = frozenset(self._arrays_of)
         return self._runners
+
+    def _count_runners(self, entry: Entry) -> None:
+        old, new = self.array(entry.key), entry.state
+        if old is None or not isinstance(new, ArrayState):
+            self._runners = None
+        elif self._runners is not None and old.running != new.running:
+            self._arrays_of.subtract(old.running)
+            self._arrays_of.update(new.running)
+            self._runners = frozenset(+self._arrays_of)
 
     def store(self, entry: Entry) -> bool:
         """Keep and persist, unless an entry at least as new is kept. False: it is older."""
@@ -88,8 +100,8 @@ class Ledger:
         if entry.stamp < have:
             return False
         if entry.stamp > have:
+            self._count_runners(entry)
             self.entries[entry.key] = entry
-            self._runners = None
             self._env.emit(PersistEntry(entry, self.projected.get(entry.key, ZERO)))
             self._drop_void(entry)
             if entry.key == CLUSTER_KEY:

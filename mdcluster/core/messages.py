@@ -61,6 +61,7 @@ class Vote:
     why: Words
     vector: tuple[Entry, ...]
     projected: tuple[tuple[str, Stamp], ...]
+    total: int = added(0, since=4)  # if this is one part of a vote: the entries of all parts
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,9 @@ CLUSTER_KEY = "cluster"
 """Key of the one entry that is not an array: the voters and who is bound to which line."""
 
 NODES_MAX = 32
-ARRAYS_MAX = 64
+ARRAYS_MAX = 512
+SMALL_ARRAYS_MAX = 64
+"""The entries of so many arrays always fit in one message, and on a witness."""
 MEMBERS_MAX = 32
 GONE_MAX = 128
 """How many released arrays the cluster entry remembers (docs/adr/0007)."""

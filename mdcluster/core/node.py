@@ -322,7 +322,10 @@ class Node:
         self.waiver.tend()
         self.membership.check_io_lease()
         self.pins.tend(
-            self.replica.states, self.membership.unsettled, alone=not self._hears_writer()
+            self.replica.states,
+            self.membership.unsettled,
+            alone=not self._hears_writer(),
+            changed=self.replica.take_changed(),
         )
         self.writer.try_give_word()
         self._try_report()
@@ -520,7 +523,7 @@ class Node:
         self.to_pass(ev.array, lambda pass_: pass_.on_sync_stopped(ev))
         self.keeper.tend_rest(ev.array)
         self.commits.on_still(ev.array)
-        self.writer.tend()
+        self.writer.tend(ev.array)
 
     def on_peer_up(self, ev: PeerUp) -> None:
         self.upgrade.on_peer_up(ev)

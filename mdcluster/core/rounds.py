@@ -26,6 +26,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import Erased, NoncesWritten
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
 from mdcluster.core.model import (
+    ARRAYS_MAX,
     AdoptArray,
     ArrayId,
     Claim,
@@ -39,7 +40,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import prefixed
 
 TIMER = "round"
-ROUNDS_MAX = 256
+ROUNDS_MAX = 4 * ARRAYS_MAX
 
 
 class Kind(StrEnum):

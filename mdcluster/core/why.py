@@ -13,6 +13,7 @@ from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life
 from mdcluster.core.quorum.explain import shortfall
 from mdcluster.core.rules.arrays import LAST_IS_LOST, free_slots
+from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause, Wait
 
@@ -35,6 +36,7 @@ def waits(node: "Node") -> list[Wait]:
         out.append(no_writer(node))
     out.extend(_without_vote(node))
     out.extend(_other_files(node))
+    out.extend(_too_many_voters(node))
     out.extend(_suspended(node, by))
     out.extend(node.upgrade.waiting())
     if writer not in (None, node.env.me.node):
@@ -56,7 +58,7 @@ def waits(node: "Node") -> list[Wait]:
 
 def waits_of_writer(node: "Node") -> list[Wait]:
     """Changes, arrays and passes; none where this node is not the writer."""
-    tracks = node.commits.tracks.values()
+    tracks = node.keeper.unsettled_tracks()
     passes = (pass_.waiting() for pass_ in node.keeper.passes.values())
     return [
         *(wait for track in tracks for wait in _of_changes(node, track)),
@@ -124,6 +126,14 @@ def _other_files(node: "Node") -> Iterator[Wait]:
         text = f"clusterips on {node.env.name} differs from that on: {', '.join(others)}"
         ends = "the file is the same on all nodes and each has run mdcadm --reload"
         yield Wait(CLUSTER_KEY, Cause.FILES, text, others, ends)
+
+
+def _too_many_voters(node: "Node") -> Iterator[Wait]:
+    cluster = node.ledger.cluster
+    new = tuple(x.name for x in node.lines if not x.spectator and cluster.named(x.name) is None)
+    if new and (why := voter_problem(len(cluster.voters) + 1, len(node.ledger.entries) - 1)):
+        text = f"cannot add {', '.join(new)}: {why}"
+        yield Wait(CLUSTER_KEY, Cause.FILES, text, new, "the cluster has room for another voter")
 
 
 def _not_here(node: "Node", writer: str) -> Iterator[Wait]:

@@ -12,6 +12,7 @@ from mdcluster.core.ledger import without_gone
 from mdcluster.core.messages import BeatAck, Consult, Propose
 from mdcluster.core.model import (
     CLUSTER_KEY,
+    SMALL_ARRAYS_MAX,
     ArrayId,
     ArrayState,
     Checkpoint,
@@ -97,14 +98,19 @@ class Writer:
         self.tend()
 
     def on_patrol_timer(self, _: TimerKey) -> None:
-        self._node.commits.patrol()
+        self._node.commits.patrol(self._patrol_batch())
         self._patrol_later()
 
     def _patrol_later(self) -> None:
         """One array after the other: answers of many nodes for many arrays at a time would keep
         this node from hearing that it still has its lease."""
         arrays = len(self._node.commits.tracks) - 1
-        self._node.env.after(("patrol",), PATROL_MS // max(arrays, 1))
+        self._node.env.after(("patrol",), PATROL_MS * self._patrol_batch() // max(arrays, 1))
+
+    def _patrol_batch(self) -> int:
+        """In a large cluster, several arrays share a wake-up and the journal's fsync."""
+        arrays = len(self._node.commits.tracks) - 1
+        return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 32
 
     # --- who is there ----------------------------------------------------------------------
 
@@ -118,8 +124,7 @@ class Writer:
 
     def check_behind(self, node: NodeId) -> None:
         """A node's digest tells whether it lacks a commit or a release."""
-        if self._node.membership.peers[node].digest != self._node.commits.expected_digest():
-            self._node.commits.catch_up(node)
+        self._node.commits.on_digest(node, self._node.membership.peers[node].digest)
 
     def on_first_report(self, life: Life) -> None:
         """A node has answered: none of its late writes is still to come; project again."""

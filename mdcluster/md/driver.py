@@ -137,6 +137,9 @@ class MdDriver(Protocol):
     def in_use(self) -> dict[DeviceId, Identity]:
         """The members that md has attached here, whoever did, but for those it was told to fail."""
 
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
+        """The part of `in_use` that belongs to one array."""
+
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """Take over, once, before anything else, what an earlier process left running here.
 

@@ -4,8 +4,8 @@ import errno
 import os
 import re
 import stat
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass, field
 from glob import iglob
 from itertools import islice
 from uuid import UUID
@@ -61,11 +61,11 @@ class Look:
     problem: str = ""
     everywhere: str = ""
     block_bytes: int = 512
+    device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
 
-    @property
-    def device(self) -> DeviceId | None:
-        """The device UUID in the superblock."""
-        return None if self.superblock is None else DeviceId(str(self.superblock.device_uuid))
+    def __post_init__(self) -> None:
+        if self.superblock is not None:
+            object.__setattr__(self, "device", str(self.superblock.device_uuid))
 
     @property
     def torn(self) -> DeviceId | None:
@@ -221,21 +221,23 @@ def hold(path: str) -> Hold:
         raise MembersError(f"{path}: cannot be opened: {error.strerror}") from None
 
 
-def candidates(patterns: Iterable[str], hints: Iterable[str] = ()) -> tuple[str, ...]:
+def candidates(
+    patterns: Iterable[str], hints: Iterable[str] = (), skip: Container[Identity] = ()
+) -> tuple[str, ...]:
     """Existing devices: the hints, then what globs match and directories hold, or PARTITIONS lists;
     at most MAX_DEVICES, each once however many names it has, and none below another one."""
     found: dict[Identity, str] = {}
     names, wwids = [*hints], multipath_wwids()
     for pattern in patterns:
         names += islice(_expand(pattern), MAX_DEVICES)
-    for name in names:
+    for name in dict.fromkeys(names):
         if len(found) >= MAX_DEVICES:
             break
         try:
             identity = identity_of(name)
         except MembersError:
             continue  # a directory, a socket, a name just removed
-        if identity in found:
+        if identity in found or identity in skip:
             continue
         if identity[0] != 0 or not (is_covered(identity[1]) or is_path_of(wwids, identity[1])):
             found[identity] = name

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from mdcluster.blockdev import duplicate_advice
 from mdcluster.core.model import (
+    CLUSTER_KEY,
     ZERO,
     AdoptArray,
     ArrayId,
@@ -88,6 +89,7 @@ class Members:
         *,
         places: Path | None = None,
         alone: Callable[[], bool] = lambda: True,
+        in_use_by: Callable[[ArrayId], Mapping[DeviceId, Identity]] | None = None,
     ) -> None:
         self._me = me
         self._gate = gate
@@ -95,7 +97,8 @@ class Members:
         self._entries = entries
         self._now_s = now_s
         self.workers = Workers()
-        self._in_use, self._alone = in_use, alone
+        self._in_use_by = in_use_by or (lambda _: in_use())
+        self._alone = alone
         self.registry = Registry(patterns, self.workers, timing.probe_deadline_ms, in_use, places)
         self._memos: dict[DeviceId, Memo] = {}
         self._marked: dict[int, list[Marked]] = {}
@@ -104,9 +107,9 @@ class Members:
     # --- what this node knows ---------------------------------------------------------------
 
     def _cluster(self) -> ClusterState:
-        for entry in self._entries().values():
-            if isinstance(entry.state, ClusterState):
-                return entry.state
+        entry = self._entries().get(CLUSTER_KEY)
+        if entry is not None and isinstance(entry.state, ClusterState):
+            return entry.state
         raise MembersError("the cluster has not been bootstrapped yet; start all voters")
 
     def arrays(self) -> tuple[ArrayState, ...]:
@@ -116,9 +119,9 @@ class Members:
 
     def state(self, array: ArrayId) -> ArrayState:
         """As :meth:`arrays`; MembersError if this node does not know it."""
-        for state in self.arrays():
-            if state.uuid == array:
-                return state
+        entry = self._entries().get(array)
+        if entry is not None and isinstance(entry.state, ArrayState):
+            return entry.state
         raise MembersError(f"array {array} is not known on this node")
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
@@ -126,10 +129,9 @@ class Members:
         for member in state.writable:
             self._let_go(state.uuid, member.device)  # committed by another writer, meanwhile
         wanted = [member.device for member in state.writable]
-        if not self.paths.keys() >= set(wanted):
-            await self.registry.scan()
-        paths = self.paths
-        return {device: paths[device] for device in wanted if device in paths}
+        if not all(map(self.registry.path_of, wanted)):
+            await self.registry.scan(only=wanted)
+        return {device: path for device in wanted if (path := self.registry.path_of(device))}
 
     @property
     def paths(self) -> dict[DeviceId, str]:
@@ -187,7 +189,7 @@ class Members:
         """'' if written, or why not; raises what is no fault of the member."""
         device = member.device
         memo = self._memos.pop(device, None)
-        if memo is not None and self._in_use().get(device) != memo.identity:
+        if memo is not None and self._in_use_by(writing.state.uuid).get(device) != memo.identity:
             memo = None  # nobody has it open here: it may be another disk by now
         deadline_ms, check = self._timing.write_deadline_ms, self._gate.check
         try:
@@ -440,7 +442,8 @@ class Members:
         for claim in claims:
             if claim.path:
                 self.registry.hint(claim.device, claim.path)
-        looks = await self.registry.scan([claim.path for claim in claims if claim.path])
+        hints = [claim.path for claim in claims if claim.path]
+        looks = await self.registry.scan(hints, only=[claim.device for claim in claims])
         found: list[tuple[DeviceId, Stamp]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
@@ -473,11 +476,13 @@ class Members:
         """One that comes back may have the superblock of a late writer: its rings know better."""
         if seen.device != claim.device or seen.stamp is None:
             return ZERO
+        if not claim.nonce:
+            return seen.stamp
         members = (
             state.member(claim.device) or state.former(claim.device) for state in self.arrays()
         )
         least = max((member.left_at for member in members if member is not None), default=ZERO)
-        if not claim.nonce or seen.stamp >= least:
+        if seen.stamp >= least:
             return seen.stamp
         read, deadline_ms = partial(read_member, seen.path), self._timing.prepare_deadline_ms
         member = await self.workers.run(seen.path, deadline_ms, read)
@@ -487,8 +492,8 @@ class Members:
         """A disk that is new to the cluster must not be in use on this host: it may be mounted here
         and nowhere else. (One that was a member may still be attached to our own md; and the writer
         holds it, perhaps on this very host.)"""
-        known = any(a.member(claim.device) or a.former(claim.device) for a in self.arrays())
-        if known or not claim.nonce or not self._alone():
+        known = (a.member(claim.device) or a.former(claim.device) for a in self.arrays())
+        if not claim.nonce or any(known) or not self._alone():
             return ""
         for one in self._marks:
             if one.identity == seen.identity and not one.hold.released:

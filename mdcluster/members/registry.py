@@ -8,7 +8,7 @@ at the hints, read-only, many at a time; a device that hangs delays a scan by on
 import asyncio
 import logging
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -69,7 +69,9 @@ class Registry:
         """May amend a look, or return None to have the device read again."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[Look, ...]] = (0, ())
+        self._skipped: dict[DeviceId, Identity] = {}  # by the last scan
         self._turn = asyncio.Lock()
+        self._saving = asyncio.Lock()
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
 
     def path_of(self, device: DeviceId) -> str | None:
@@ -130,6 +132,11 @@ class Registry:
 
     async def keep_places(self) -> None:
         """Where members are, or were last, for after a restart."""
+        if not self._paths.items() <= self._kept.items():
+            async with self._saving:  # else each array of a joining node would write the file
+                await self._save_places()
+
+    async def _save_places(self) -> None:
         gone = {device: path for device, path in self._kept.items() if device not in self._paths}
         known = dict(islice((self._paths | gone).items(), REMEMBERED_MAX))
         if self._places is None or known == self._kept:
@@ -162,29 +169,50 @@ class Registry:
         """Several devices at the same time, in the order given."""
         return tuple(await asyncio.gather(*(self.look(path, probe=probe) for path in paths)))
 
-    async def scan(self, hints: Iterable[str] = ()) -> tuple[Look, ...]:
+    async def scan(
+        self, hints: Iterable[str] = (), *, only: Collection[DeviceId] | None = None
+    ) -> tuple[Look, ...]:
         """Look at everything now; what was seen is remembered. Scans come one after the other.
 
         Callers share a scan that began after they asked: a node joins all its arrays at once.
+        only: the devices that the caller looks for. Members that md has open as other devices are
+        not read then, since they can be neither these nor copies of these.
         """
         hints, asked = tuple(hints), self._scans_begun
         async with self._turn:
             number, looks = self._last_scan
-            if number > asked and {one.path for one in looks}.issuperset(hints):
+            covers = not self._skipped or (
+                only is not None and self._skipped.keys().isdisjoint(only)
+            )
+            if number > asked and covers and {one.path for one in looks}.issuperset(hints):
                 return looks
+            skipped = {} if only is None else self._open_besides(only, hints)
+            skip = set(skipped.values())
             self._scans_begun += 1
             named = (*hints, *self._hints.values(), *self._paths.values())
             try:
                 paths = await self._workers.run(
-                    _SCAN_KEY, self._deadline_ms, lambda: candidates(self._patterns, named)
+                    _SCAN_KEY, self._deadline_ms, lambda: candidates(self._patterns, named, skip)
                 )
             except AccessLateError:
                 paths = tuple(dict.fromkeys(named))  # a hanging directory hides no known device
             looks = await self.look_all(paths, probe=False)
             self._scanned_at_ms = _now_ms()
             self._learn(looks)
-            self._last_scan = self._scans_begun, looks
+            self._last_scan, self._skipped = (self._scans_begun, looks), skipped
             return looks
+
+    def _open_besides(
+        self, devices: Collection[DeviceId], paths: Collection[str]
+    ) -> dict[DeviceId, Identity]:
+        """The other members that md has open, as far as their paths are known."""
+        return {
+            device: identity
+            for device, identity in self._in_use().items()
+            if device not in devices
+            and self._identities.get(device) == identity
+            and self._paths.get(device) not in paths
+        }
 
     def _learn(self, looks: Iterable[Look]) -> None:
         self._owned = tuple(said for one in looks if (said := _owned(one)) is not None)

@@ -44,7 +44,7 @@ from mdcluster.metadata.superblock import (
     md_uuid,
 )
 
-MAX_DEVICES: Final = 2048
+MAX_DEVICES: Final = 16_384
 EVENT_MARGIN: Final = 1  # mdadm Assemble.c: a member one event behind is as good as the newest
 # mdadm super1.c compare_super1: what all members of one array have in common
 _CONSTANTS: Final = (

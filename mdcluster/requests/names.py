@@ -14,6 +14,7 @@ _HEX = re.compile(r"[0-9a-fA-F]{32}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SEPARATORS = str.maketrans("", "", ":.- ")
 _SHOWN_MAX = 80
+_LISTED_MAX = 64
 
 
 def shown(text: str) -> str:
@@ -38,6 +39,8 @@ def with_paths(
 
     A member that is not to be found here goes by the path that it had, and its number.
     """
+    if not _UUID.search(text):
+        return text
     members = {member.device: member for state in arrays for member in state.members}
 
     def name(found: re.Match[str]) -> str:
@@ -85,7 +88,9 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
         raise RequestError(
             f"several arrays have the name {shown(text)} in their superblocks; use {names}"
         )
-    names = ", ".join(sorted(state.name for state in known)) or "none"
+    names = ", ".join(sorted(state.name for state in known)[:_LISTED_MAX]) or "none"
+    if len(known) > _LISTED_MAX:
+        names += f" and {len(known) - _LISTED_MAX} more"
     raise RequestError(
         Reason(
             Code.NOT_FOUND,

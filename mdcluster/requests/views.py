@@ -8,6 +8,7 @@ import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from urllib.parse import quote
 
 from mdcluster.control.arrays import (
@@ -97,7 +98,7 @@ def states_of(view: NodeView) -> tuple[ArrayState, ...]:
     """Every array: as applied here, or as persisted where nothing was applied yet; by name."""
     known = {e.state.uuid: e.state for e in view.entries if isinstance(e.state, ArrayState)}
     known |= {state.uuid: state for state in view.states}
-    return tuple(sorted(known.values(), key=lambda state: state.name))
+    return tuple(sorted(known.values(), key=attrgetter("name")))
 
 
 def stamps_of(view: NodeView) -> dict[str, Stamp]:
@@ -314,6 +315,19 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
 
 def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> ArrayDetail:
     """All that is known of one array."""
+    found = _detail(view, here, state, speeds, stamps_of(view))
+    return found._replace(waiting=waiting(view, state.uuid))
+
+
+def details(view: NodeView, here: Here, speeds: Speeds) -> list[ArrayDetail]:
+    """Of all arrays, without their waits."""
+    stamps = stamps_of(view)
+    return [_detail(view, here, state, speeds, stamps) for state in states_of(view)]
+
+
+def _detail(
+    view: NodeView, here: Here, state: ArrayState, speeds: Speeds, stamps: Mapping[str, Stamp]
+) -> ArrayDetail:
     names = names_of(view)
     return ArrayDetail(
         name=state.name,
@@ -326,7 +340,7 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         array_sectors=shown_array_sectors(state),
         state=_word(state, here),
         members=members(state, here),
-        events=stamps_of(view).get(state.uuid, ZERO).events,
+        events=stamps.get(state.uuid, ZERO).events,
         created_s=state.created_s,
         updated_s=here.updated_s.get(state.uuid, state.updated_s),
         cluster=view.cluster.name,
@@ -334,7 +348,7 @@ def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> Arr
         sync=sync_info(view, state, speeds),
         bitmap=_bitmap(state),
         running=tuple(sorted(names.get(life.node, life.node) for life in state.running)),
-        waiting=waiting(view, state.uuid),
+        waiting=(),
         mismatched_sectors=state.mismatched_sectors,
         readonly=state.readonly,
         paused_s=state.paused_s,
@@ -390,26 +404,25 @@ def _nbd_uri(state: ArrayState, local: ArrayStatus | None) -> str:
 
 def mdstat(view: NodeView, here: Here, speeds: Speeds) -> MdstatData:
     """All arrays in the shape of /proc/mdstat."""
-    return MdstatData(
-        tuple(
-            MdstatArray(
-                device=_device(state, here),
-                state=_word(state, here),
-                level=state.level,
-                layout=state.layout,
-                chunk_sectors=state.chunk_sectors,
-                raid_disks=state.raid_disks,
-                array_sectors=shown_array_sectors(state),
-                members=members(state, here),
-                sync=sync_info(view, state, speeds),
-                bitmap=_bitmap(state),
-                readonly=state.readonly,
-                name=state.name,
-                uuid=state.uuid,
-                mismatched_sectors=state.mismatched_sectors,
-            )
-            for state in states_of(view)
-        )
+    return MdstatData(tuple(mdstat_array(view, here, s, speeds) for s in states_of(view)))
+
+
+def mdstat_array(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> MdstatArray:
+    return MdstatArray(
+        device=_device(state, here),
+        state=_word(state, here),
+        level=state.level,
+        layout=state.layout,
+        chunk_sectors=state.chunk_sectors,
+        raid_disks=state.raid_disks,
+        array_sectors=shown_array_sectors(state),
+        members=members(state, here),
+        sync=sync_info(view, state, speeds),
+        bitmap=_bitmap(state),
+        readonly=state.readonly,
+        name=state.name,
+        uuid=state.uuid,
+        mismatched_sectors=state.mismatched_sectors,
     )
 
 

@@ -41,6 +41,8 @@ class Changes:
         if isinstance(entry.state, ClusterState):
             self._last = without_gone(self._last, entry.state)
         state = before.state if before is not None else None
+        if state == entry.state:
+            return
         what = "; ".join(differences(state, entry.state, self._names(), checkpoints=False))
         if not what:
             return

@@ -288,6 +288,8 @@ class Executor:
                 self._put_text(key, self._why_in_use, array, lambda why: Prepared(op, why, (), ()))
         elif not effect.stopping and not effect.readonly:
             self._queues.put(array, partial(self._arrays.void_stops, array))
+            if self._queues.busy(("prepare", op)):
+                return  # a repeated question would queue another scan
             self._put_event(
                 ("prepare", op),
                 self._prepare,

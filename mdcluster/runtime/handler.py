@@ -60,13 +60,14 @@ from mdcluster.requests import RequestError, Requests, Wish, plan, views
 from mdcluster.requests.build import KEYWORDS
 from mdcluster.requests.caches import with_caches
 from mdcluster.requests.differences import Names
+from mdcluster.requests.mdstat_rows import MdstatRows
 from mdcluster.requests.names import find_array, find_nodes, find_snapshot, shown, with_paths
 from mdcluster.requests.scope import is_stopped_here
 from mdcluster.requests.speed import Speeds
 from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
-from mdcluster.runtime.inquiry import merged
+from mdcluster.runtime.inquiry import for_reply, merged
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.snapshots import LocalSnapshots
 
@@ -123,6 +124,7 @@ class Handler:
         self._requests = requests
         self._around = around
         self._speeds = Speeds()
+        self._mdstat_rows = MdstatRows(self._speeds)
         self._waits = Waits()
         self._since_s: dict[NodeId, int] = {}
         self._stamps: dict[str, Stamp] = {}
@@ -153,12 +155,15 @@ class Handler:
     # --- looking ---------------------------------------------------------------------------
 
     def _look(self, verb: Verb) -> Any:
-        view, here = self._view(), self._here()
+        view = self._view() if verb is Verb.STATUS else self._brief()
+        here = self._here(self._around.driver.arrays() if verb is Verb.MDSTAT else ())
         views.note_progress(view, self._speeds, here.now_ms)
         match verb:
             case Verb.STATUS:
                 status = views.status(view, here, self._around.version)
-                return self._around.with_mesh(status)._replace(waiting=self._waiting(view))
+                return self._around.with_mesh(status)._replace(
+                    waiting=for_reply(self._waiting(view))
+                )
             case Verb.ARRAYS:
                 return views.arrays(view, self._requests.scope)
             case Verb.MDSTAT:
@@ -169,7 +174,7 @@ class Handler:
     def snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
         """For the metrics: the arrays come without waits and local paths."""
         status, view, here = self._look(Verb.STATUS), self._brief(), views.Here(boottime_ms())
-        return status, [views.detail(view, here, s, self._speeds) for s in views.states_of(view)]
+        return status, views.details(view, here, self._speeds)
 
     def mdstat(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
         """All arrays, without what only the driver knows (clean or active: /proc/mdstat has
@@ -177,11 +182,7 @@ class Handler:
         view, registry = self._brief(), self._around.registry
         view = replace(view, states=(*view.states, *unreported))
         here = views.Here(boottime_ms(), registry.paths, registry.numbers)
-        views.note_progress(view, self._speeds, here.now_ms)
-        # Resource agents take a line in /proc/mdstat for an array that runs on this host.
-        hidden = {state.uuid for state in views.states_of(view) if self._stopped_here(state)}
-        arrays = views.mdstat(view, here, self._speeds).arrays
-        return MdstatData(tuple(array for array in arrays if array.uuid not in hidden))
+        return self._mdstat_rows.refresh(view, here, self._requests.scope)
 
     def _stopped_here(self, state: ArrayState) -> bool:
         return is_stopped_here(self._brief(), state, self._requests.scope)
@@ -222,7 +223,7 @@ class Handler:
             return
         if args.newest:
             state = await self._newest(state.uuid, sink)
-        view, here = self._view(), self._here()
+        view, here = self._view(), self._here((state.uuid,))
         views.note_progress(view, self._speeds, here.now_ms)
         waiting = tuple(w for w in self._waiting(view) if w.subject == state.name)
         detail = views.detail(view, here, state, self._speeds)
@@ -304,14 +305,14 @@ class Handler:
         views.note_progress(view, self._speeds, boottime_ms())
         self._look_s = max(LOOK_S, (time.thread_time() - began_s) / LOOK_SHARE)
 
-    def _here(self) -> views.Here:
+    def _here(self, arrays: Iterable[ArrayId]) -> views.Here:
         registry = self._around.registry
         return views.Here(
             now_ms=boottime_ms(),
             paths=registry.paths,
             former_paths=registry.former_paths,
             numbers=registry.numbers,
-            statuses=self._statuses(),
+            statuses=self._statuses(arrays),
             links=self._links(),
             spectators=self._around.spectators(),
             since_s=self._nodes_since(self._brief()),
@@ -328,16 +329,20 @@ class Handler:
         """When arrays had their newest commit, which the core cannot tell: it has no clock. Of one
         without a commit since this daemon began it is not known."""
         stamps, before, now_s = views.stamps_of(view), self._stamps, int(time.time())
-        new = {key: now_s for key, stamp in stamps.items() if before.get(key, stamp) != stamp}
+        new = {
+            key: now_s
+            for key, stamp in stamps.items()
+            if (old := before.get(key, stamp)) is not stamp and old != stamp
+        }
         known = self._updated_s | new
         self._stamps = stamps
         self._updated_s = {key: known[key] for key in stamps if key in known}
         return self._updated_s
 
-    def _statuses(self) -> dict[ArrayId, ArrayStatus]:
+    def _statuses(self, arrays: Iterable[ArrayId]) -> dict[ArrayId, ArrayStatus]:
         """Of an array that just now comes or goes there may be none."""
         found = {}
-        for array in self._around.driver.arrays():
+        for array in set(arrays).intersection(self._around.driver.arrays()):
             with suppress(DriverError):
                 found[array] = self._around.driver.status(array)
         return found
@@ -448,9 +453,11 @@ class Handler:
         wishes = await self._meant(verb, args, proposal)
         if len(wishes) > 1 and not retried:
             await self._all_possible(proposal, wishes, sink)
-        stopped = {s.uuid for s in views.states_of(self._brief()) if self._stopped_here(s)}
         if self._around.snapshots:
             await self._around.snapshots.before(verb, args)
+        starts = {wish.change.array for wish in wishes if isinstance(wish.change, StartArray)}
+        states = views.states_of(self._brief()) if starts else ()
+        stopped = {s.uuid for s in states if s.uuid in starts and self._stopped_here(s)}
         # A client that goes leaves nothing half done: what was begun goes on.
         each = asyncio.create_task(self._each(proposal, wishes, sink))
         self._going_on.add(each)
@@ -522,10 +529,9 @@ class Handler:
     def _stored(self, proposal: str) -> Iterator[tuple[str, bool]]:
         """What stands in this node's entries of the request and its parts, and whether that is
         committed: what this node alone has stored may come to nothing."""
-        view = self._view()
-        applied = dict(view.applied)
-        for entry in view.entries:
-            committed = applied.get(entry.key, ZERO) >= entry.stamp
+        view = self._brief()
+        for entry in [e for e in view.entries if proposal in "".join(e.recent)]:
+            committed = dict(view.applied).get(entry.key, ZERO) >= entry.stamp
             for one in entry.recent:
                 if one == proposal or one.startswith(f"{proposal}/"):
                     yield one, committed
@@ -620,6 +626,8 @@ class Handler:
             forget()
 
     def _with_paths(self, text: str) -> str:
+        if not text:
+            return text
         registry, arrays = self._around.registry, views.states_of(self._brief())
         return with_paths(text, arrays, registry.paths, registry.former_paths)
 
@@ -643,10 +651,10 @@ class Handler:
             name = args.array
         else:
             return None
-        view = self._view()
+        view = self._brief()
         with suppress(RequestError):  # stopped again by somebody else, meanwhile
             state = find_array(views.states_of(view), name)
-            return views.started(view, state, self._statuses().get(state.uuid))
+            return views.started(view, state, self._statuses((state.uuid,)).get(state.uuid))
         return None
 
 

@@ -5,16 +5,20 @@ and while a state directory hangs.
 """
 
 import asyncio
+import json
 import secrets
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import astuple, dataclass
 from typing import ClassVar
 
 from mdcluster.control.arrays import Waiting
+from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
 from mdcluster.core.model import NodeId, Words
 
 DEADLINE_S = 1.0
+_KEYS_BYTES = 200  # allowance per wait; it also keeps their number below shape.ITEMS_MAX
 WAITS_MAX = 256
 """Per answer, so that it fits in one message and in one control reply."""
 
@@ -86,6 +90,15 @@ def _limited(waits: tuple[Waiting, ...]) -> Iterable[Waiting]:
     return sorted(waits, key=lambda wait: -wait.since_ms)[:WAITS_MAX]
 
 
+def for_reply(waits: tuple[Waiting, ...]) -> tuple[Waiting, ...]:
+    """As many as fit in a control reply. The most frequent cause is cut first."""
+    while len(json.dumps(waits)) + _KEYS_BYTES * len(waits) > LINE_MAX_BYTES * 3 // 4:
+        cause, count = Counter(wait.cause for wait in waits).most_common(1)[0]
+        same = [wait for wait in waits if wait.cause == cause]
+        waits = (*(wait for wait in waits if wait.cause != cause), *same[: count // 2])
+    return waits
+
+
 def merged(own: WhyData, answers: Mapping[str, Iterable[Waiting]]) -> WhyData:
     """This node's waits, then what the writer adds, then what other nodes add."""
     found = list(own.waiting)
@@ -97,4 +110,4 @@ def merged(own: WhyData, answers: Mapping[str, Iterable[Waiting]]) -> WhyData:
             if (wait.subject, wait.reason) not in texts
             and (name == own.writer or wait.key not in keys)
         ]
-    return own._replace(waiting=tuple(found), answered=tuple(sorted(answers)))
+    return own._replace(waiting=for_reply(tuple(found)), answered=tuple(sorted(answers)))

@@ -53,7 +53,7 @@ from mdcluster.runtime.store import (
     StoreError,
 )
 
-LANE_MAX = 4096
+LANE_MAX = 16_384
 """Effects that wait behind a Persist."""
 CLOSE_S = 2.0
 

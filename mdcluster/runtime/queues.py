@@ -9,7 +9,7 @@ from mdcluster.errors import MdclusterError
 Work = Callable[[], Awaitable[None]]
 
 QUEUE_MAX = 1024
-KEYS_MAX = 4096
+KEYS_MAX = 16_384
 
 
 class QueueFullError(MdclusterError):

@@ -21,8 +21,8 @@ from mdcluster.wire import schema
 from mdcluster.wire.errors import LevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
-"""The largest there is, a vote of a voter with as many arrays, members and nodes as there may be,
-has 1.4 MiB (tests/unit/runtime/test_sizes.py)."""
+"""The largest there is, one part of a vote with as many members and nodes as there may be,
+has 1.7 MiB (tests/unit/runtime/test_sizes.py)."""
 
 T = TypeVar("T")
 

@@ -22,6 +22,7 @@ Rules of this file:
   that had just been committed: what the former process had applied is not known to this one.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -48,6 +49,7 @@ from mdcluster.core.model import (
     ARRAYS_MAX,
     CLUSTER_KEY,
     RECENT_MAX,
+    SMALL_ARRAYS_MAX,
     ZERO,
     ArrayChange,
     ArrayId,
@@ -64,6 +66,7 @@ from mdcluster.core.model import (
     MarkMembers,
     NodeId,
     ReleaseArray,
+    Stamp,
     StartArray,
 )
 from mdcluster.core.reasons import Code, Reason, reason_of
@@ -112,6 +115,9 @@ class Commits:
         self._recommits: set[str] = set()
         self._refused: dict[str, str] = {}  # by proposal, why; the newest last
         self._caught_up_ms: dict[NodeId, int] = {}
+        self._digest: int | None = None  # of the committed and released stamps
+        self._released: dict[str, Stamp] = {}  # as of that digest
+        self._confirmed: dict[NodeId, dict[str, Stamp]] = {}  # as of a node's last matching one
         self._serial = 0
         self._patrolled = ""  # the array that had its turn last
 
@@ -130,7 +136,7 @@ class Commits:
     def end_term(self) -> None:
         self.tracks = {}
         self._recommits = set()
-        self._caught_up_ms = {}
+        self._caught_up_ms, self._confirmed, self._digest = {}, {}, None
         self.applied.end_term()
         self._env.timers.cancel_all("commit")
         self._env.timers.cancel_all(PROJECT_TIMER)
@@ -391,7 +397,7 @@ class Commits:
     def _committed(self, track: Track, entry: Entry) -> None:
         before, ask = track.before, track.ask
         track.committed, track.ask, track.before = entry, None, None
-        track.held_by = set(track.acks)
+        track.held_by, self._digest = set(track.acks), None
         must: set[Life] = set()
         for state in (before, entry.state):
             if isinstance(state, ArrayState):
@@ -422,6 +428,7 @@ class Commits:
         if track is None or newest is None or newest.stamp > gone.stamp:
             return
         del self.tracks[track.key]
+        self._digest = None
         self._env.timers.cancel(("commit", track.key))
         self._env.timers.cancel((PROJECT_TIMER, track.key))
         for ask in self._asks(track):
@@ -542,7 +549,7 @@ class Commits:
             ):
                 return
             commit = track.open.pop(0)
-            track.released = commit.entry.stamp
+            track.released, self._digest = commit.entry.stamp, None
             if commit.ask is not None:
                 self.answer(commit.ask, "done", "")
             self._writer.on_everywhere(commit.entry)
@@ -582,14 +589,15 @@ class Commits:
             track.reproject = True
             self.next(track)
 
-    def patrol(self) -> None:
-        """The same now and then, for the next array; with a new stamp where applications write,
+    def patrol(self, count: int = 1) -> None:
+        """The same now and then, for the next arrays; with a new stamp where applications write,
         which needs no commit: or a copy of a member would pass for it, however old."""
         keys = sorted(key for key in self.tracks if key != CLUSTER_KEY)
-        if not keys:
-            return
-        self._patrolled = next((key for key in keys if key > self._patrolled), keys[0])
-        track = self.tracks[self._patrolled]
+        for _ in keys[:count]:
+            self._patrolled = keys[bisect_right(keys, self._patrolled) % len(keys)]
+            self._refresh(self.tracks[self._patrolled])
+
+    def _refresh(self, track: Track) -> None:
         state = state_of(track)
         in_use = isinstance(state, ArrayState) and state.running and not state.readonly
         if in_use and not self.any_under_way(track, MarkMembers):
@@ -657,9 +665,17 @@ class Commits:
 
     def expected_digest(self) -> int:
         """What a node that has caught up reports."""
-        applied = {k: t.committed.stamp for k, t in self.tracks.items() if t.committed}
-        released = {k: t.released for k, t in self.tracks.items() if t.released != ZERO}
-        return digest(applied, released)
+        if self._digest is None:
+            applied = {k: t.committed.stamp for k, t in self.tracks.items() if t.committed}
+            self._released = {k: t.released for k, t in self.tracks.items() if t.released.term}
+            self._digest = digest(applied, self._released)
+        return self._digest
+
+    def on_digest(self, node: NodeId, reported: int) -> None:
+        if reported != self.expected_digest():
+            self.catch_up(node)
+        elif len(self.tracks) > SMALL_ARRAYS_MAX:
+            self._confirmed[node] = self._released
 
     def catch_up(self, node: NodeId) -> None:
         """A node's digest differs: send it what it lacks, not more often than backoff allows."""
@@ -667,6 +683,9 @@ class Commits:
         if not self._election.ready or self._env.now_ms < due_ms:
             return
         pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
+        pause_ms += ANSWER_MS * max(len(self.tracks) - SMALL_ARRAYS_MAX, 0)
+        # With many arrays a heartbeat often crosses a commit. A second mismatch gets everything.
+        confirmed = self._confirmed.pop(node, {})
         self._caught_up_ms[node] = self._env.now_ms + pause_ms
         life = self._membership.lives.get(node)
         for track in self.tracks.values():
@@ -674,7 +693,7 @@ class Commits:
                 continue
             if life is None or track.applied_by.get(life, ZERO) < track.committed.stamp:
                 self._send_apply(track, node)
-            if track.released == track.committed.stamp:
+            if track.released == track.committed.stamp != confirmed.get(track.key):
                 self._send_release(track, node)
 
 

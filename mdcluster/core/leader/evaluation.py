@@ -18,6 +18,7 @@ from mdcluster.core.model import (
     AdoptArray,
     ArrayChange,
     ArrayState,
+    BeginSync,
     BindVoter,
     BitmapMode,
     Change,
@@ -25,12 +26,15 @@ from mdcluster.core.model import (
     ClusterState,
     DeviceId,
     EndLife,
+    EndSync,
     EraseDevice,
     FailMember,
     ForgetArray,
     HandOver,
     JoinRunner,
+    LeaveRunner,
     Life,
+    MarkMembers,
     Reconfigure,
     RemoveMember,
     Stamp,
@@ -39,6 +43,7 @@ from mdcluster.core.model import (
     VoterChange,
 )
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules import capacity
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
@@ -48,6 +53,9 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import in_the_way
 from mdcluster.core.rules.voters import change_voters, forget_array
 from mdcluster.core.upgrade import Upgrade
+
+_SELF_CONTAINED = (MarkMembers, JoinRunner, LeaveRunner, EndLife, BeginSync, Checkpoint, EndSync)
+"""Changes that come for all arrays at once, and whose rules look at no other array."""
 
 
 class Evaluation:
@@ -74,10 +82,44 @@ class Evaluation:
         self._missing = missing
         self._progress = progress
 
-    def evaluate(  # noqa: PLR0912
+    def evaluate(
         self, track: Track, ask: Ask, runners: tuple[Life, ...], first: Iterable[Change] = ()
     ) -> ArrayState | ClusterState | Refused:
         """The state this proposal would lead to now. first: changes that go before it."""
+        first = tuple(first)
+        after = self._outcome(track, ask, runners, first)
+        if isinstance(after, Refused):
+            return after
+        why = self._over_capacity(track, after, first)
+        return Refused(why) if why else after
+
+    def _over_capacity(
+        self, track: Track, after: ArrayState | ClusterState, first: tuple[Change, ...]
+    ) -> str:
+        """Commits in flight count, so that two entries cannot pass a limit together."""
+        before, cluster = state_of(track), state_of(self._tracks()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        if isinstance(after, ClusterState):
+            count = len(self.others(CLUSTER_KEY))
+            if after.witness is not None and cluster.witness is None:
+                return capacity.witness_problem(count)
+            grows = len(after.voters) > len(cluster.voters)
+            return capacity.voter_problem(len(after.voters), count) if grows else ""
+        if isinstance(before, ArrayState) and len(after.members) <= len(before.members):
+            return ""
+        arrays = (*self._remaining(track.key, first), after)
+        for one in (cluster, self._ledger.cluster) if before is None else ():
+            if why := capacity.array_problem(one, len(arrays)):
+                return why
+        return capacity.member_problem(arrays)
+
+    def _remaining(self, key: str, first: tuple[Change, ...]) -> tuple[ArrayState, ...]:
+        forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
+        return tuple(other for other in self.others(key) if other.uuid not in forgotten)
+
+    def _outcome(
+        self, track: Track, ask: Ask, runners: tuple[Life, ...], first: tuple[Change, ...]
+    ) -> ArrayState | ClusterState | Refused:
         state = state_of(track)
         change = ask.change
         cluster = state_of(self._tracks()[CLUSTER_KEY])
@@ -107,11 +149,22 @@ class Evaluation:
             return self._erase_refusal(change, tuple(first)) or state
         if isinstance(state, ClusterState):
             return Refused(Reason(Code.NOT_FOUND, f"{track.key} is not an array"))
+        return self._array_outcome(track, change, ask.force, runners, first)
+
+    def _array_outcome(
+        self,
+        track: Track,
+        change: ArrayChange,
+        force: bool,
+        runners: tuple[Life, ...],
+        first: tuple[Change, ...],
+    ) -> ArrayState | Refused:
+        state, cluster = state_of(track), state_of(self._tracks()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState) and not isinstance(state, ClusterState)
         if state is not None and self._is_going(track):
             return Refused(f"{state.name} is being removed from the cluster")
-        first = tuple(first)
-        forgotten = {step.array for step in first if isinstance(step, ForgetArray)}
-        others = tuple(other for other in self.others(track.key) if other.uuid not in forgotten)
+        alone = not first and isinstance(change, _SELF_CONTAINED)
+        others = () if alone else self._remaining(track.key, first)
         projected = self._ledger.projected_at(track.key)
         before = (step for step in first if isinstance(step, ArrayChange))
         endings = self._endings(state)
@@ -127,7 +180,7 @@ class Evaluation:
             _widened(change, state, cluster),
             others=others,
             runners=runners,
-            force=ask.force,
+            force=force,
             projected=projected,
         )
 

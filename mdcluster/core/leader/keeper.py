@@ -35,6 +35,7 @@ from mdcluster.core.membership import Membership
 from mdcluster.core.messages import HoldAck, HoldReport
 from mdcluster.core.model import (
     CLUSTER_KEY,
+    SMALL_ARRAYS_MAX,
     AddVoter,
     ArrayId,
     ArrayState,
@@ -56,6 +57,7 @@ from mdcluster.core.model import (
     SettleSplit,
     SyncLimits,
 )
+from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import end_sectors, needs_sync, survives_without
 
 DEGRADED_WAIT_MS = 3000
@@ -120,6 +122,9 @@ class Keeper:
         self.degraded_wait_ms = DEGRADED_WAIT_MS
         self._waited: set[ArrayId] = set()  # a second missing member does not double the wait
         self._compare_ms = 0
+        # Arrays with nothing to do until they, or the nodes, change.
+        self._steady: dict[str, ArrayState] = {}
+        self._steady_among: tuple[set[Life], ...] = ()
         self.stopping = False  # no new passes: the role is being handed over
 
     # --- a term begins and ends -----------------------------------------------------------
@@ -145,7 +150,7 @@ class Keeper:
         for left in self.leftovers.values():
             self._env.timers.cancel(left.key)
         self.leftovers, self._abandoned = {}, {}
-        self._resting = {}
+        self._resting, self._steady = {}, {}
 
     def limit(self, limits: SyncLimits) -> None:
         """What may be copied, from now on."""
@@ -158,11 +163,55 @@ class Keeper:
     def tend(self, lines: tuple[Line, ...], file_digest: str, key: str = CLUSTER_KEY) -> None:
         """Propose what is due for the voters, and for one array or (CLUSTER_KEY) all."""
         able = self._candidates()
-        for track in list(self._commits.tracks.values()):
+        if self._steady_among != (nodes := self._nodes(able)):
+            self._steady, self._steady_among = {}, nodes
+        one = self._commits.tracks.get(key)
+        for track in self._due_tracks() if key == CLUSTER_KEY else filter(None, [one]):
             state = track.committed.state if track.committed else None
-            if key in (CLUSTER_KEY, track.key) and isinstance(state, ArrayState):
+            if isinstance(state, ArrayState):
+                self._steady.pop(track.key, None)
                 self._tend_array(track, state, able)
+                if self._is_steady(state, able):
+                    self._steady[track.key] = state
         self._tend_voters(lines, file_digest)
+
+    def _due_tracks(self) -> list[Track]:
+        """A large cluster's busy arrays are left out: each is tended when its commit is done."""
+        tracks = self.unsettled_tracks()
+        if len(tracks) <= SMALL_ARRAYS_MAX + 1:
+            return tracks
+        return [track for track in tracks if track.stage is Stage.IDLE]
+
+    def unsettled_tracks(self) -> list[Track]:
+        """All but those of arrays that run in sync wherever they should, with no change pending."""
+        steady = self._steady if self._steady_among == self._nodes(self._candidates()) else {}
+        return [
+            track
+            for key, track in self._commits.tracks.items()
+            if track.committed is None
+            or steady.get(key) is not track.committed.state
+            or track.open
+            or track.ask
+            or track.entry
+        ]
+
+    def _nodes(self, able: set[Life]) -> tuple[set[Life], ...]:
+        return able, set(self._membership.reports), set(self._membership.fenced)
+
+    def _is_steady(self, state: ArrayState, able: set[Life]) -> bool:
+        array, left = state.uuid, self.leftovers.get(state.uuid)
+        return (
+            left is not None
+            and left.settled
+            and not (array in self.passes or array in self.absent or self.unable.get(array))
+            and not (state.released or state.is_splitting or array in self._resting)
+            and len(state.writable) == len(state.members)
+            and state.active == bool(state.running)
+            and (state.sync, state.former_sectors, needs_sync(state)) == (None, None, None)
+            and state.bitmap is not BitmapMode.PENDING
+            and set(state.running) == {life for life in able if state.is_started_on(life.node)}
+            and self._all_answered(state)
+        )
 
     def _tend_array(self, track: Track, state: ArrayState, able: set[Life]) -> None:
         if state.exclusive:
@@ -328,6 +377,7 @@ class Keeper:
 
     def note_missing(self, array: str, life: Life, missing: Missing, problem: str) -> None:
         """What a life lacks of an array, as the last round found; or why it runs it in no case."""
+        self._steady.pop(array, None)
         unable = self.unable.setdefault(ArrayId(array), {})
         if problem:
             unable[life] = problem
@@ -352,6 +402,7 @@ class Keeper:
 
     def forget(self, array: ArrayId) -> None:
         """The array was released."""
+        self._steady.pop(array, None)
         self.absent.pop(array, None)
         self.unable.pop(array, None)
         for key in [key for key in self._next_join_ms if key[0] == array]:
@@ -491,6 +542,7 @@ class Keeper:
 
     def on_report(self, life: Life) -> None:
         """A life that a pass has dealt with already reports anew: its daemon was restarted."""
+        self._steady = {}
         for pass_ in self.passes.values():
             pass_.on_restarted(life)
         for unable in self.unable.values():
@@ -559,10 +611,13 @@ class Keeper:
         half = 2 * sum(node in agree for node in bound) >= len(bound)
         if not (half and is_quorum(stay, agree, self._env.names)):
             return None
+        full = voter_problem(len(present) + 1, len(self._ledger.entries) - 1)
         for name, priority in sorted(wanted.items()):
-            if present.get(name) != priority:
+            if present.get(name) != priority and (name in present or not full):
                 return AddVoter(name, priority)
         surplus = sorted(set(present) - set(wanted))
+        if not surplus:
+            return None
         if surplus == [self._env.name]:
             target = self.successor(cluster)
             return HandOver(target) if target is not None else None

@@ -12,11 +12,21 @@ from mdcluster.core import legacy
 from mdcluster.core.effects import Answer
 from mdcluster.core.env import Env
 from mdcluster.core.messages import Advice, Consult, Propose, ProposeReply
-from mdcluster.core.model import Change, HandOver, NodeId, Plan, StartArray, StopArray
+from mdcluster.core.model import (
+    SMALL_ARRAYS_MAX,
+    Change,
+    HandOver,
+    NodeId,
+    Plan,
+    StartArray,
+    StopArray,
+)
 from mdcluster.core.reasons import Code, Reason
 
 TIMER = "ask"
 ASKS_MAX = 256
+BACKLOG_MS = 10
+"""A proposal behind many others is repeated this much later for each."""
 
 OnOutcome = Callable[[str, str], None]
 """state ('done' or 'refused') and text of a proposal of this node's own."""
@@ -108,7 +118,8 @@ class Asks:
             return
         else:
             self._tell(proposal, f"waiting for a writer: {self._why_no_writer()}")
-        self._env.after((TIMER, proposal), pending.wait_ms)
+        backlog_ms = BACKLOG_MS * max(len(self.pending) - SMALL_ARRAYS_MAX, 0)
+        self._env.after((TIMER, proposal), pending.wait_ms + backlog_ms)
 
     def _message(self, proposal: str, pending: Pending) -> Propose | Consult:
         if pending.dry_run:

@@ -24,6 +24,7 @@ from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import (
     ARRAYS_MAX,
+    SMALL_ARRAYS_MAX,
     ArrayId,
     ArrayState,
     DeviceId,
@@ -50,6 +51,11 @@ NOT_RUNNING = "the array was not running when the daemon started"
 
 SHUTDOWN_MS = 3_000
 """How long an orderly stop may take before the process just ends (its lock then tells)."""
+
+
+def shutdown_extra_ms(arrays: int) -> int:
+    """A large cluster gets longer: leaving takes one commit per array."""
+    return 50 * max(arrays - SMALL_ARRAYS_MAX, 0)
 
 
 class Departures:
@@ -230,8 +236,8 @@ class Departures:
         self.shutting_down = True
         for array in self._replica.inherited:
             self.kept[array] = "this daemon has not yet applied the array's latest state"
-        self._env.after((SHUTDOWN_TIMER,), SHUTDOWN_MS)
         running = self._replica.running
+        self._env.after((SHUTDOWN_TIMER,), SHUTDOWN_MS + shutdown_extra_ms(len(running)))
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = STOPS
@@ -249,7 +255,11 @@ class Departures:
         """The role has gone (or was never here): first the arrays, then the process."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
-        going = [array for array in self._replica.running if array not in self.kept]
+        going = [
+            state.uuid
+            for key, state in self._replica.states.items()
+            if key not in self._leaving and key not in self.kept and self._replica.runs(state)
+        ]
         for array in going:
             self.leave(array, STOPS, force=not self._outlives)
         if going or self._leaving or self._asks.pending or (self.kept and not self._still()):

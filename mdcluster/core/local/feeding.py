@@ -19,9 +19,9 @@ from mdcluster.core.effects import ALWAYS, AllowFeeding
 from mdcluster.core.env import Env
 from mdcluster.core.ledger import Ledger
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import ZERO, ArrayId, ArrayState, Stamp
+from mdcluster.core.model import ARRAYS_MAX, ZERO, ArrayId, ArrayState, Stamp
 
-PREPARED_MAX = 256
+PREPARED_MAX = 2 * ARRAYS_MAX
 """Starts whose outcome is not known; beyond them a life is never called harmless again."""
 
 
@@ -41,8 +41,12 @@ class Feeding:
     def prepares(self, op: int, array: ArrayId) -> None:
         """This node is about to tell a writer that it can run the array: it may get listed."""
         if len(self._prepared) >= PREPARED_MAX:
+            self._prepared = {a: p for a, p in self._prepared.items() if self._known(a) <= p[1]}
+        if len(self._prepared) >= PREPARED_MAX:
             self._lost_count = True
-        elif op > self._prepared.get(array, (0, ZERO))[0]:
+            return
+        latest, stamp = self._prepared.get(array, (0, ZERO))
+        if op > latest or self._known(array) > stamp:
             self._prepared[array] = op, self._known(array)
 
     def abandoned(self, op: int) -> None:
@@ -66,14 +70,16 @@ class Feeding:
 
     def _is_harmless(self) -> bool:
         for array, (_, stamp) in list(self._prepared.items()):
-            if self._known(array) > stamp:
-                del self._prepared[array]  # what it may be listed in from now on, that tells
-        waits = self._prepared or self._lost_count
-        return not waits and not self._replica.busy and not self._is_listed()
+            if self._known(array) <= stamp:
+                return False
+            del self._prepared[array]  # what it may be listed in from now on, that tells
+        return not self._lost_count and not self._replica.busy and not self._is_listed()
 
     def _is_listed(self) -> bool:
         """In the newest state of any array, or in what md was brought to."""
-        states = [*self._replica.states.values()]
+        if any(self._env.me in state.running for state in self._replica.states.values()):
+            return True
+        states: list[ArrayState] = []
         for key, entry in self._ledger.entries.items():
             if entry.stamp > self._replica.applied.get(key, ZERO):
                 states += [entry.state] if isinstance(entry.state, ArrayState) else []

@@ -5,6 +5,8 @@ bitmap says is dirty has been resynced, every node reads from the first in-sync 
 too while any part of the array is not known to be equal, and while nobody is heard.
 """
 
+from collections.abc import Iterable
+
 from mdcluster.core.effects import PinReads
 from mdcluster.core.env import Env
 from mdcluster.core.model import ArrayState, NodeId, SyncKind
@@ -16,22 +18,26 @@ class Pins:
     def __init__(self, env: Env) -> None:
         self._env = env
         self._pinned: dict[str, bool] = {}
-        # What was decided of last: in most steps of many arrays it is the same.
-        self._seen: dict[str, tuple[ArrayState, frozenset[NodeId], bool]] = {}
+        self._seen: tuple[frozenset[NodeId], bool] | None = None
 
     def tend(
-        self, states: dict[str, ArrayState], suspects: frozenset[NodeId], *, alone: bool
+        self,
+        states: dict[str, ArrayState],
+        suspects: frozenset[NodeId],
+        *,
+        alone: bool,
+        changed: Iterable[str] | None = None,
     ) -> None:
-        """alone: this node hears no writer, so it cannot know who is suspect."""
-        for key in [k for k in self._seen if k not in states]:
-            del self._seen[key]
-            self._pinned.pop(key, None)
-        for key, state in states.items():
-            seen = self._seen.get(key)
-            if seen is not None and seen[0] is state and seen[1:] == (suspects, alone):
-                continue
-            self._seen[key] = state, suspects, alone
-            if self._env.me not in state.running:
+        """alone: this node hears no writer, so it cannot know who is suspect.
+
+        changed: the arrays whose states came, went or changed since the last call, if known.
+        """
+        if changed is None or self._seen != (suspects, alone):
+            self._seen = suspects, alone
+            changed = [*states, *(self._pinned.keys() - states.keys())]
+        for key in changed:
+            state = states.get(key)
+            if state is None or self._env.me not in state.running:
                 self._pinned.pop(key, None)
                 continue
             pinned = alone or must_pin(state, suspects)

@@ -65,6 +65,7 @@ class Replica:
         self.applied: dict[str, Stamp] = {}
         self.released: dict[str, Stamp] = {}
         self.states: dict[str, ArrayState] = {}  # as applied by the local driver
+        self._changed: list[str] = []  # keys of `states`, since `take_changed`
         self.problems: dict[str, str] = {}
         self._applying: dict[str, Entry] = {}  # newest entry handed to the driver
         self._held_by: dict[str, set[DeviceId]] = {}  # failed, not yet released
@@ -207,9 +208,14 @@ class Replica:
             self._note_start(entry.state)
             self._note_failures(entry.state)
             self.states[ev.key] = entry.state
+            self._changed.append(ev.key)
         self._inherited.discard(ev.key)
         self._applied_hook(entry)
         self._try_release(ev.key)
+
+    def take_changed(self) -> list[str]:
+        changed, self._changed = self._changed, []
+        return changed
 
     def _answer(self, writer: NodeId, key: str, term: int) -> None:
         self._env.send(writer, ApplyAck(term, key, self.applied[key], ""))
@@ -281,6 +287,7 @@ class Replica:
     def left(self, array: ArrayId) -> None:
         """The array no longer runs here."""
         self.states.pop(array, None)
+        self._changed.append(array)
         self._held_by.pop(array, None)
         self._unlocking.pop(array, None)
         self._starting.discard(array)
@@ -331,7 +338,8 @@ class Replica:
         """Failed members whose failure some node may not have applied."""
         array = state.uuid
         held = set(self._held_by.get(array, ()))
-        witnessed = array in self.running and array not in self._starting | self._unsure
+        runs = array in self.states and self.runs(self.states[array])
+        witnessed = runs and array not in self._starting and array not in self._unsure
         if witnessed or self.released.get(array, ZERO) >= self._ledger.stamp(array):
             return held
         return held | set(_failed(state))

@@ -13,6 +13,7 @@ from mdcluster.core.leader.tracks import Stage
 from mdcluster.core.ledger import is_quorum
 from mdcluster.core.messages import WitnessReport
 from mdcluster.core.model import CLUSTER_KEY, ClusterState, Life, NodeId, SetWitness, Witness
+from mdcluster.core.rules.capacity import witness_problem
 from mdcluster.core.rules.witness import next_step
 
 if TYPE_CHECKING:
@@ -82,8 +83,13 @@ class WitnessSetup:
         step = next_step(cluster, present if self._dissenters(own) else own.wanted)
         if step and present and step.votes > present.votes and self._unverified(own, present):
             return
-        if step != present:
+        if step != present and not self._no_room:
             self._node.commits.own(SetWitness(step))
+
+    @property
+    def _no_room(self) -> str:
+        ledger = self._node.ledger
+        return "" if ledger.cluster.witness else witness_problem(len(ledger.entries) - 1)
 
     def in_reach(self, cluster: ClusterState) -> bool:
         """Whether the writer would keep its quorum under this voter set."""
@@ -106,6 +112,8 @@ class WitnessSetup:
             return node.witness.problem
         if cluster.level < SetWitness.SINCE:
             return "a witness is used once all nodes are upgraded"
+        if self._no_room:
+            return str(self._no_room)
         if not node.election.is_writer:
             blind = cluster.witness and node.election.writer and own.verified is None
             return "the writer's heartbeats are not visible on it" if blind else ""

@@ -9,6 +9,7 @@ from dataclasses import replace
 from hashlib import blake2b
 
 from mdcluster.core.model import (
+    ARRAYS_MAX,
     CLUSTER_KEY,
     GONE_MAX,
     NODES_MAX,
@@ -27,6 +28,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.capacity import MANY_ARRAYS_LEVEL
 from mdcluster.core.rules.witness import is_single_step
 
 
@@ -119,7 +121,8 @@ def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
         return state
     others = (g for g in state.gone if g.array != change.array)
     gone = Gone(change.array, change.stamp, change.serial)
-    return replace(state, gone=(*others, gone)[-GONE_MAX:])
+    kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_LEVEL else GONE_MAX
+    return replace(state, gone=(*others, gone)[-kept:])
 
 
 def _with(state: ClusterState, voter: Voter) -> ClusterState:

@@ -93,7 +93,11 @@ class EmbeddedDriver:
 
     @property
     def in_use(self) -> dict[DeviceId, Identity]:
-        members = (member for running in self._arrays.values() for member in running.array.members)
+        return dict(pair for array in self._arrays for pair in self.in_use_by(array).items())
+
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
+        running = self._arrays.get(array)
+        members = running.array.members if running else ()
         return {m.entry.device: m.io.identity for m in members if not m.faulty}
 
     @property

@@ -127,12 +127,12 @@ class KernelDriver:
 
     @property
     def in_use(self) -> dict[DeviceId, Identity]:
-        return {
-            member.device: (0, os.makedev(*member.number))
-            for running in self._arrays.values()
-            for member in running.array.members.values()
-            if not member.failed
-        }
+        return dict(pair for array in self._arrays for pair in self.in_use_by(array).items())
+
+    def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
+        running = self._arrays.get(array)
+        members = running.array.members.values() if running else ()
+        return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
         """What runs here and is none of these arrays is told of, and left as it is.

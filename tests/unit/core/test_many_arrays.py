@@ -57,11 +57,13 @@ def array(uuid: ArrayId) -> Entry:
 class World:
     """Node a is real, the others say yes to everything."""
 
-    def __init__(self) -> None:
+    def __init__(self, arrays=ARRAYS, **cluster) -> None:
+        self.arrays = arrays
+        self.effects = []
         voters = tuple(Voter(life.node, life.node) for life in LIVES)
         self.entries = (
-            Entry(CLUSTER_KEY, STAMP, ClusterState("cluster", "c", voters)),
-            *map(array, ARRAYS),
+            Entry(CLUSTER_KEY, STAMP, ClusterState("cluster", "c", voters, **cluster)),
+            *map(array, arrays),
         )
         self.now_ms = self.timer_ms = 0
         self.events: deque[Event] = deque()
@@ -75,7 +77,7 @@ class World:
             projected={},
             cluster_name="c",
             now_ms=0,
-            inherited=ARRAYS,
+            inherited=arrays,
             outlives=True,
         )
         self.node.start()
@@ -90,6 +92,7 @@ class World:
 
     def step(self, event: Event) -> None:
         for effect in self.node.step(event, self.now_ms):
+            self.effects.append(effect)
             if isinstance(effect, SetTimer):
                 self.timer_ms = effect.at_ms
             elif isinstance(effect, Send) and effect.to == LIVES[0].node:
@@ -114,7 +117,7 @@ class World:
             case Beat():
                 return BeatAck(msg.term, msg.round, msg.round, 0, "lines")
             case Query():
-                return Report(msg.term, (), ARRAYS, (), False)
+                return Report(msg.term, (), self.arrays, (), False)
             case Replicate():
                 self.committed.append((self.now_ms, msg.entry.key))
                 return ReplicateAck(msg.term, msg.entry.key, msg.entry.stamp)

@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mdcluster.core.model import ARRAYS_MAX, DeviceId
+from mdcluster.core.model import SMALL_ARRAYS_MAX, DeviceId
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
 from mdcluster.md.kernel import ioctl, sysfs
@@ -354,7 +354,7 @@ async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_bei
     """Each of them copies, moves a hold, fails a member and is hastened."""
     driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
-    answers, calls = threading.Event(), 4 * (ARRAYS_MAX - 1)
+    answers, calls = threading.Event(), 4 * (SMALL_ARRAYS_MAX - 1)
     others = [
         asyncio.create_task(driver._workers.run(f"other {number}", 60_000, answers.wait))
         for number in range(calls)

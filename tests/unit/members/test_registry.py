@@ -1,5 +1,6 @@
 """Finding devices: globs, directories, other names for one device, bounded rescans."""
 
+import asyncio
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -269,3 +270,15 @@ def test_nonce_blocks_come_back(array: object, device: object, value: bytes) -> 
 @given(st.binary(max_size=5000))
 def test_anything_else_is_no_nonce(raw: bytes) -> None:
     assert decode_nonce(raw) is None
+
+
+async def test_a_scan_for_one_device_skips_other_open_members_but_no_copy(tmp_path: Path) -> None:
+    a, b, copy = (image(tmp_path, name) for name in ("a", "b", "copy"))
+    open_here = {DeviceId(path): identity_of(path) for path in (a, b)}
+    found = registry(str(tmp_path), in_use=open_here)
+    for device, identity in open_here.items():
+        found.remember(device, device, identity)
+    scans = (found.scan(only=[a]), found.scan(only=[a]), found.scan(only=[b]), found.scan())
+    read = [{one.path for one in looks} for looks in await asyncio.gather(*scans)]
+    assert read == [{a, copy}, {a, copy}, {b, copy}, {a, b, copy}]
+    assert b in {one.path for one in await found.scan([b], only=[a])}

@@ -1,15 +1,16 @@
 """The largest cluster there may be: a message that is too long would end each node that says it."""
 
+from dataclasses import replace
 from uuid import UUID
 
 from mdcluster.control.verbs import PROPOSAL_MAX_BYTES
+from mdcluster.core import vote_parts
 from mdcluster.core.effects import Effect, Send
 from mdcluster.core.events import Event, ShutdownAsked
 from mdcluster.core.messages import Advice, Vote
 from mdcluster.core.model import (
     ARRAYS_MAX,
     CLUSTER_KEY,
-    GONE_MAX,
     MEMBERS_MAX,
     NODES_MAX,
     RECENT_MAX,
@@ -81,14 +82,16 @@ def array(number: int) -> ArrayState:
 
 def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
     voters = tuple(Voter("n" * 63, life.node) for life in LIVES)
-    gone = tuple(Gone(ArrayId(uuid(n)), STAMP, 1 << 31) for n in range(GONE_MAX))
-    states = [array(n) for n in range(ARRAYS_MAX)]
+    gone = tuple(Gone(ArrayId(uuid(n)), STAMP, 1 << 31) for n in range(2 * ARRAYS_MAX))
+    state = replace(array(0), stopped_on=tuple(life.node for life in LIVES))
+    states = [replace(state, uuid=uuid(n)) for n in range(ARRAYS_MAX)]
     entries = [Entry(state.uuid, STAMP, state, RECENT) for state in states]
     cluster = ClusterState(uuid(0), "n" * 63, voters, gone)
-    entries.append(Entry(CLUSTER_KEY, STAMP, cluster, RECENT))
+    entries.insert(0, Entry(CLUSTER_KEY, STAMP, cluster, RECENT))
     projected = tuple((entry.key, STAMP) for entry in entries)
     vote = Vote(1 << 31, True, "", tuple(entries), projected)
-    assert CODEC.decode(CODEC.encode(vote)) == vote
+    largest = vote_parts.split(vote)[0]
+    assert CODEC.decode(CODEC.encode(largest)) == largest
 
 
 async def test_a_dry_run_of_too_much_is_refused(rig: Rig) -> None:

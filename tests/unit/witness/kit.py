@@ -2,7 +2,7 @@ import random
 from dataclasses import replace
 
 from mdcluster.core.effects import AccessWitness
-from mdcluster.core.model import ARRAYS_MAX, CLUSTER_KEY, ClusterState, Entry, Stamp, Voter
+from mdcluster.core.model import CLUSTER_KEY, SMALL_ARRAYS_MAX, ClusterState, Entry, Stamp, Voter
 from mdcluster.core.quorum.records import Snapshot, WitnessRecord
 from tests.unit.runtime import test_sizes as sizes
 
@@ -15,7 +15,8 @@ def snapshot(term, seq=2):
 def largest_snapshot():
     rng = random.Random(1)
     entries = [
-        Entry(sizes.uuid(n), sizes.STAMP, sizes.array(n), sizes.RECENT) for n in range(ARRAYS_MAX)
+        Entry(sizes.uuid(n), sizes.STAMP, sizes.array(n), sizes.RECENT)
+        for n in range(SMALL_ARRAYS_MAX)
     ]
     noisy = (replace(e, recent=tuple(rng.randbytes(64).hex() for _ in e.recent)) for e in entries)
     return Snapshot(1, tuple(noisy), ())

@@ -1,0 +1,56 @@
+"""How large a cluster may grow.
+
+Only growth is refused, so a cluster at a limit can still fail over and resync. The limits count
+things, not bytes: bitmap slots and proposal ids accumulate by changes that cannot be refused.
+"""
+
+from collections.abc import Sequence
+
+from mdcluster.core.model import (
+    MEMBERS_MAX,
+    NODES_MAX,
+    SMALL_ARRAYS_MAX,
+    ArrayState,
+    ClusterState,
+)
+from mdcluster.core.reasons import Code, Reason
+
+MANY_ARRAYS_LEVEL = 4
+REPLICAS_MAX = SMALL_ARRAYS_MAX * NODES_MAX
+"""Arrays times voters: the acknowledgements that a new writer collects."""
+CLUSTER_MEMBERS_MAX = SMALL_ARRAYS_MAX * MEMBERS_MAX
+"""Of all arrays together: one control reply lists them."""
+
+
+def array_problem(cluster: ClusterState, arrays: int) -> str:
+    """Why the cluster cannot grow to this many arrays; '' if it can."""
+    if arrays > SMALL_ARRAYS_MAX and cluster.level < MANY_ARRAYS_LEVEL:
+        cause = (
+            f"more than {SMALL_ARRAYS_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "
+            f"cluster is at {cluster.level}"
+        )
+        return Reason(Code.LIMIT, cause, "upgrade and start mdclusterd on all nodes")
+    if cluster.witness is not None and (why := witness_problem(arrays)):
+        return why
+    return voter_problem(len(cluster.voters), arrays)
+
+
+def witness_problem(arrays: int) -> str:
+    if arrays <= SMALL_ARRAYS_MAX:
+        return ""
+    cause = f"a cluster with a witness can have at most {SMALL_ARRAYS_MAX} arrays"
+    return Reason(Code.LIMIT, cause, "use another voter instead of the witness, or fewer arrays")
+
+
+def voter_problem(voters: int, arrays: int) -> str:
+    if arrays <= SMALL_ARRAYS_MAX or voters * arrays <= REPLICAS_MAX:
+        return ""
+    cause = f"a cluster of {voters} voters can have at most {REPLICAS_MAX // voters} arrays"
+    return Reason(Code.LIMIT, cause, "remove a voter or release arrays first")
+
+
+def member_problem(arrays: Sequence[ArrayState]) -> str:
+    if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
+        return ""
+    cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"
+    return Reason(Code.LIMIT, cause, "--remove faulty members or spares first")

@@ -1,0 +1,159 @@
+"""The cost of a cluster against its arrays and its nodes. `tests.bench.plot` draws the result."""
+
+import os
+import time
+import uuid
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+from mdcluster.control.verbs import CreateArgs, NoArgs, NodeArgs, Verb
+from tests.bench.daemons import _rss_mib
+from tests.bench.figures import Figure, percentile, progress
+from tests.bench.lab import Lab, lab
+from tests.bench.writer import IMAGE_MIB, _committer, _first_to_say
+from tests.cluster.harness import Daemon, TooLongError
+
+ARRAYS = (1, 64, 256, 512)
+NODES = (5, 9, 16)
+ARRAYS_FOR_NODES = 64
+CPU = "CPU of the idle writer"
+RSS = "RSS of a daemon, worst"
+COMMIT = "commit / that of 3 nodes with one array, p50"
+AIMS = {CPU: 5.0, RSS: 150.0, COMMIT: 2.0}
+IDLE_S = 7.5
+"""An eighth of the period in which every array is refreshed."""
+COMMITS = 20
+CREATORS = 16
+SETTLE_LIMIT_S = 120.0
+
+
+def by_arrays(base: Path, steps: tuple[int, ...] = ARRAYS) -> list[Figure]:
+    """Three nodes gain arrays; then the writer is killed, and later a follower is stopped."""
+    base.mkdir()
+    figures: list[Figure] = []
+    with ExitStack() as owned:
+        reference = _committer(owned.enter_context(lab(base / "one", 3)), owned)
+        cluster = owned.enter_context(lab(base / "many", 3))
+        commit = _committer(cluster, owned)
+        for arrays in steps:
+            _grow(cluster, arrays)
+            figures += _costs(cluster, commit, reference, AIMS if arrays == steps[-1] else {})
+        return figures + _failover(cluster)
+
+
+def by_nodes(base: Path) -> list[Figure]:
+    base.mkdir()
+    figures: list[Figure] = []
+    with ExitStack() as owned:
+        reference = _committer(owned.enter_context(lab(base / "one", 3)), owned)
+        for nodes in NODES:
+            with lab(base / str(nodes), nodes) as cluster, ExitStack() as clients:
+                commit = _committer(cluster, clients)
+                _grow(cluster, ARRAYS_FOR_NODES)
+                figures += _costs(cluster, commit, reference, {})
+    return figures
+
+
+def _arrays(daemon: Daemon) -> list[dict]:
+    return daemon.ask(Verb.ARRAYS, NoArgs())["arrays"]
+
+
+def _part(cluster: Lab) -> str:
+    return f"{len(cluster.daemons)} nodes x {len(_arrays(cluster.writer()))} arrays"
+
+
+def _grow(cluster: Lab, arrays: int) -> None:
+    writer = cluster.writer()
+
+    def create(number: int) -> None:
+        progress(f"{len(cluster.daemons)} nodes: array {number + 1} of {arrays}")
+        paths = tuple(str(cluster.image(f"r{number}-{leg}", IMAGE_MIB)) for leg in range(2))
+        args = CreateArgs(str(uuid.uuid4()), f"r{number}", 1, 2, paths, assume_clean=True)
+        writer.ask(Verb.CREATE, args)
+
+    before = len(_arrays(writer))
+    with ThreadPoolExecutor(CREATORS) as pool:
+        list(pool.map(create, range(before, arrays)))
+    if before == 1 < arrays:
+        # This writer's next periodic refresh is a minute away: it would look too idle.
+        writer.ask(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), cluster.others(writer)[0].name))
+        writer = cluster.writer(not_=writer.name)
+        cluster.until(lambda: not writer.status().waiting, "the transfer is complete")
+    _settle(cluster, writer)
+
+
+def _settle(cluster: Lab, daemon: Daemon) -> None:
+    """Wait until exactly the live nodes run every array and no resync is due."""
+    end_s = time.monotonic() + SETTLE_LIMIT_S
+    while any(array["running"] != len(cluster.living) for array in _arrays(daemon)) or any(
+        array["sync"] for array in daemon.ask(Verb.MDSTAT, NoArgs())["arrays"]
+    ):
+        if time.monotonic() > end_s:
+            raise TooLongError(f"the arrays have not settled\n{daemon.log()}")
+        time.sleep(1)
+
+
+def _costs(
+    cluster: Lab,
+    commit: Callable[[], float],
+    reference: Callable[[], float],
+    aims: dict[str, float],
+) -> list[Figure]:
+    part, writer = _part(cluster), cluster.writer()
+    progress(f"{part}: commits, then idle")
+    pairs = [(commit(), reference()) for _ in range(COMMITS)]  # in turn, to share any noise
+    commit_ms, reference_ms = (percentile(column, 0.5) for column in zip(*pairs, strict=True))
+    times = f"{commit_ms:.1f} / {reference_ms:.1f} ms, n={COMMITS}"
+    percent, marks = _idle(writer)
+    idle = f"over {IDLE_S:g} s, with {marks} periodic refreshes"
+    threads = f"{len(os.listdir(f'/proc/{writer.pid}/task'))} threads on the writer"
+    return [
+        Figure(part, CPU, percent, "%", aims.get(CPU), note=idle),
+        Figure(part, RSS, max(map(_rss_mib, cluster.living)), "MiB", aims.get(RSS), note=threads),
+        Figure(part, COMMIT, commit_ms / reference_ms, "x", aims.get(COMMIT), note=times),
+    ]
+
+
+def _idle(writer: Daemon) -> tuple[float, int]:
+    """Percent of a core, and how many arrays had their superblocks refreshed meanwhile."""
+    time.sleep(0.5)
+    began_s, before_s = time.time(), _cpu_s(writer)
+    time.sleep(IDLE_S)
+    percent = 100 * (_cpu_s(writer) - before_s) / (time.time() - began_s)
+    legs = (writer.base.parent / "images").glob("*-0")
+    return percent, sum(leg.stat().st_mtime > began_s for leg in legs)
+
+
+def _cpu_s(daemon: Daemon) -> float:
+    """The clock of clock_getcpuclockid(3), which includes threads that have ended."""
+    return time.clock_gettime(~daemon.pid << 3 | 2)
+
+
+def _failover(cluster: Lab) -> list[Figure]:
+    part, old = _part(cluster), cluster.writer()
+    progress(f"{part}: failover")
+    term, others = old.status().term, cluster.others(old)
+    seen = {daemon.name: len(daemon.lines) for daemon in others}
+    killed_s = time.monotonic()
+    old.kill()
+    new = _first_to_say(others, seen)
+    elected_s = time.monotonic()
+    _settle(cluster, new)
+    resynced_s = time.monotonic()
+    old.start()
+    _settle(cluster, new)
+    rejoined_s = time.monotonic()
+    rss_mib = max(map(_rss_mib, cluster.living))
+    old.stop(SETTLE_LIMIT_S)
+    stopped_s = time.monotonic()
+    assert not any(array["running"] > len(others) for array in _arrays(new)), old.log()
+    return [
+        Figure(part, "elections in a failover and rejoin", new.status().term - term, "", 1),
+        Figure(part, "new writer after SIGKILL", elected_s - killed_s, "s"),
+        Figure(part, "all arrays resynced after SIGKILL", resynced_s - killed_s, "s"),
+        Figure(part, "the restarted node runs all arrays", rejoined_s - resynced_s, "s"),
+        Figure(part, "RSS after that, worst", rss_mib, "MiB", AIMS[RSS]),
+        Figure(part, "clean stop of a follower", stopped_s - rejoined_s, "s"),
+    ]
