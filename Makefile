@@ -83,6 +83,12 @@ bench: $(READY) ## the figures of docs/PERFORMANCE.md
 	@tests/need-tools.sh fio:fio qemu-nbd:qemu-utils
 	$(BIN)/python -m tests.bench
 
+plot: $(READY) ## measure and redraw docs/scale.svg
+	@$(BIN)/python -c 'import matplotlib' 2>/dev/null \
+		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[plot]'
+	$(BIN)/python -m tests.bench --part arrays --part nodes --json \
+		| $(BIN)/python -m tests.bench.plot - docs/scale.svg
+
 fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null \
 		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[fuzz]'

@@ -77,6 +77,8 @@ LOOK_SHARE: Final = 0.02
 """The share of the event loop's time that dating the waits may take."""
 LOOK_S: Final = 0.1
 """How soon after something has happened it is looked what that means."""
+STATUSES_AT_ONCE: Final = 32
+"""Reading sysfs for hundreds of arrays in one go would delay heartbeats."""
 FOLLOW_UP_S = 20.0
 """How long a command waits for a commit that the writer adds to it."""
 PROGRESS_S: Final = 0.25
@@ -146,6 +148,8 @@ class Handler:
             sink.done("", self._around.history(args.after))
         elif verb is Verb.WHY:
             sink.done("", await self._why_everywhere())
+        elif verb is Verb.MDSTAT:
+            sink.done("", await self._mdstat_with_statuses())
         elif isinstance(args, NoArgs | EventsArgs):
             sink.done("", self._look(verb))
         else:
@@ -156,7 +160,7 @@ class Handler:
 
     def _look(self, verb: Verb) -> Any:
         view = self._view() if verb is Verb.STATUS else self._brief()
-        here = self._here(self._around.driver.arrays() if verb is Verb.MDSTAT else ())
+        here = self._here(())
         views.note_progress(view, self._speeds, here.now_ms)
         match verb:
             case Verb.STATUS:
@@ -166,10 +170,17 @@ class Handler:
                 )
             case Verb.ARRAYS:
                 return views.arrays(view, self._requests.scope)
-            case Verb.MDSTAT:
-                return views.mdstat(view, here, self._speeds)
             case _:
                 raise RequestError(f"this daemon does not support {verb}")
+
+    async def _mdstat_with_statuses(self) -> MdstatData:
+        arrays, statuses = self._around.driver.arrays(), dict[ArrayId, ArrayStatus]()
+        for at in range(0, len(arrays), STATUSES_AT_ONCE):
+            statuses |= self._statuses(arrays[at : at + STATUSES_AT_ONCE])
+            await asyncio.sleep(0)
+        view, here = self._brief(), replace(self._here(()), statuses=statuses)
+        views.note_progress(view, self._speeds, here.now_ms)
+        return views.mdstat(view, here, self._speeds)
 
     def snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
         """For the metrics: the arrays come without waits and local paths."""
@@ -215,7 +226,9 @@ class Handler:
     async def _about_array(self, verb: Verb, args: ArrayArgs, sink: ReplySink) -> None:
         split = find_snapshot(views.states_of(self._brief()), args.array)
         if split and verb is Verb.DETAIL:
-            sink.done("", views.snapshot_detail(self._brief(), self._here(), split[0]))
+            sink.done(
+                "", views.snapshot_detail(self._brief(), self._here((split[1].uuid,)), split[0])
+            )
             return
         state = self._array(args.array)
         if verb is Verb.WAIT:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.bench import daemons, data, embedded, split, two_nodes, writer
+from tests.bench import daemons, data, embedded, scale, split, two_nodes, writer
 from tests.bench.figures import Figure, progress, show
 
 KILLS = 50
@@ -24,6 +24,8 @@ PARTS: dict[str, Part] = {
     "keys": lambda base, _: writer.commits_with_keys(base),
     "idle3": lambda base, _: daemons.idle(base, 3),
     "idle5": lambda base, _: daemons.idle(base, 5),
+    "arrays": lambda base, _: scale.by_arrays(base),
+    "nodes": lambda base, _: scale.by_nodes(base),
     "client": lambda base, _: daemons.client(base),
     "split": lambda base, _: split.pause(base),
     "resync": lambda base, _: data.resync(base),
