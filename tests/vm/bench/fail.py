@@ -24,7 +24,9 @@ FAILED = "/dev/mapper/d2"
 def measure(stack: Stack) -> dict[str, float]:
     """Medians, as the first sample runs with cold caches."""
     samples = [_sample(stack) for _ in range(SAMPLES)]
-    return {key: median(one[key] for one in samples) for key in samples[0]}
+    medians = {key: median(one[key] for one in samples) for key in samples[0]}
+    # mdadm sometimes loses a second after joining its DLM lockspace.
+    return {**medians, "fastest_ms": min(one["faulty_ms"] for one in samples)}
 
 
 def _sample(stack: Stack) -> dict[str, float]:
@@ -53,6 +55,7 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     return [
         *sides.ratio("faulty_ms", CLUSTERED, AIM, "at_most"),
         *sides.values("faulty_ms", "until faulty on all guests", "ms"),
+        *sides.values("fastest_ms", "the same, fastest sample", "ms"),
         *sides.values("exit_ms", "until the command exits", "ms"),
         *sides.values("clock_error_ms", "clock error", "ms"),
     ]

@@ -144,3 +144,5 @@ class ClusteredMd(PlainMd):
 
     def _create(self, options: str) -> None:
         md_cluster.create(self.lab, ARRAY, DISKS, options)
+        # Debian assembles arrays auto-read-only, and those do not report failures to other nodes.
+        self._hosts[1].run(f"! grep -q read-only /proc/mdstat || mdadm --readwrite {DEVICE}")
