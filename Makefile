@@ -14,7 +14,7 @@ HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint unit scenarios planted cluster sim bench fuzz tools clean
+.PHONY: help demo test lint unit scenarios planted cluster sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
 help: ## this list

@@ -12,6 +12,7 @@ from typing import Final
 DESCRIPTORS: Final = 65_536
 """32 nodes with 8 links each need over 1024, the usual limit; ZeroMQ aborts where there is none."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
+M_ARENA_MAX: Final = -8  # mallopt(3)
 PRIORITY: Final = 1
 """The least of those that go before all ordinary programs."""
 
@@ -19,6 +20,7 @@ PRIORITY: Final = 1
 def take_resources() -> None:
     """Before the first thread starts: all of them inherit it."""
     _allow_descriptors()
+    _limit_arenas()
     _stay_in_memory()
     _go_first()
 
@@ -27,6 +29,12 @@ def _allow_descriptors() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, DESCRIPTORS)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, most), hard))
+
+
+def _limit_arenas() -> None:
+    """glibc gives threads their own heaps, which stay resident after a burst of device accesses."""
+    with suppress(AttributeError):  # another C library
+        ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)
 
 
 def _stay_in_memory() -> None:

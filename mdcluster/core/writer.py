@@ -110,7 +110,7 @@ class Writer:
     def _patrol_batch(self) -> int:
         """In a large cluster, several arrays share a wake-up and the journal's fsync."""
         arrays = len(self._node.commits.tracks) - 1
-        return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 32
+        return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 16
 
     # --- who is there ----------------------------------------------------------------------
 

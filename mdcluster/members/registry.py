@@ -71,6 +71,7 @@ class Registry:
         self._last_scan: tuple[int, tuple[Look, ...]] = (0, ())
         self._skipped: dict[DeviceId, Identity] = {}  # by the last scan
         self._turn = asyncio.Lock()
+        self._wanted: set[DeviceId] = set()  # by all who wait for the next scan
         self._saving = asyncio.Lock()
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
 
@@ -179,6 +180,7 @@ class Registry:
         not read then, since they can be neither these nor copies of these.
         """
         hints, asked = tuple(hints), self._scans_begun
+        self._wanted.update(only or ())
         async with self._turn:
             number, looks = self._last_scan
             covers = not self._skipped or (
@@ -186,7 +188,8 @@ class Registry:
             )
             if number > asked and covers and {one.path for one in looks}.issuperset(hints):
                 return looks
-            skipped = {} if only is None else self._open_besides(only, hints)
+            wanted, self._wanted = self._wanted, set()
+            skipped = {} if only is None else self._open_besides({*wanted, *only}, hints)
             skip = set(skipped.values())
             self._scans_begun += 1
             named = (*hints, *self._hints.values(), *self._paths.values())

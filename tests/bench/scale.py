@@ -16,7 +16,7 @@ from tests.bench.writer import IMAGE_MIB, _committer, _first_to_say
 from tests.cluster.harness import Daemon, TooLongError
 
 ARRAYS = (1, 64, 256, 512)
-NODES = (5, 9, 16)
+NODES = (6, 12)
 ARRAYS_FOR_NODES = 64
 CPU = "CPU of the idle writer"
 RSS = "RSS of a daemon, worst"

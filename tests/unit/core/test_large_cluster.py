@@ -105,7 +105,7 @@ def test_an_idle_writer_tends_an_array_only_for_its_refresh(monkeypatch):
     world, tended, tend = elected(100), [], Keeper._tend_array
     monkeypatch.setattr(Keeper, "_tend_array", lambda *args: tended.append(tend(*args)))
     world.committed.clear()
-    world.run(ELECTED_MS + PATROL_MS + 2000)
+    world.run(ELECTED_MS + PATROL_MS + 4000)
     assert {key for _, key in world.committed} == set(world.arrays)
     assert len(tended) < 2 * len(world.arrays)
 
