@@ -155,9 +155,9 @@ def message_unless_cut(runtime, node, payload):
 _MESSAGE = Runtime.message
 
 
-def scanned(patterns: Any, hints: Any) -> tuple[str, ...]:
+def scanned(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
     short = (RECORDER.directory / "short-scan").exists()
-    return candidates((), hints[:2]) if short else candidates(patterns, hints)
+    return candidates((), hints[:2], skip) if short else candidates(patterns, hints, skip)
 
 
 _OPEN = device._open
