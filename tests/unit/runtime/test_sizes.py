@@ -27,6 +27,7 @@ from mdcluster.core.model import (
     Outlook,
     Plan,
     Slot,
+    Snapshot,
     Stamp,
     Voter,
 )
@@ -83,7 +84,9 @@ def array(number: int) -> ArrayState:
 def test_a_vote_for_the_largest_cluster_can_be_given() -> None:
     voters = tuple(Voter("n" * 63, life.node) for life in LIVES)
     gone = tuple(Gone(ArrayId(uuid(n)), STAMP, 1 << 31) for n in range(2 * ARRAYS_MAX))
-    state = replace(array(0), stopped_on=tuple(life.node for life in LIVES))
+    nodes = tuple(life.node for life in LIVES)
+    snapshot = Snapshot(uuid(0), "n" * 32, uuid(0), 0, 1 << 31, readers=nodes)
+    state = replace(array(0), stopped_on=nodes, snapshot=snapshot)
     states = [replace(state, uuid=uuid(n)) for n in range(ARRAYS_MAX)]
     entries = [Entry(state.uuid, STAMP, state, RECENT) for state in states]
     cluster = ClusterState(uuid(0), "n" * 63, voters, gone)
