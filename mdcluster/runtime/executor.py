@@ -85,6 +85,8 @@ STOP_AGAIN_MIN_S = 0.1
 STOP_AGAIN_MAX_S = 5.0
 INSIST_MIN_S = 0.05
 INSIST_MAX_S = 2.0
+THREAD_LOOKS = 8
+THREAD_LOOK_S = 0.002
 
 
 class Executor:
@@ -415,11 +417,19 @@ class Executor:
         try:
             if self._runs(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
-                clean = self._driver.status(array).clean
+                clean = await self._is_clean(array)
                 count = self._driver.write_count(array)
         except FORESEEN as error:
             clean, problem, hung = False, text_of(error), isinstance(error, HungError)
         self._feed(Held(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung, count))
+
+    async def _is_clean(self, array: ArrayId) -> bool:
+        """Moving a range wakes md's thread, which may need this very CPU to go back to sleep."""
+        for _ in range(THREAD_LOOKS):
+            if (status := self._driver.status(array)).thread_idle:
+                return status.clean
+            await asyncio.sleep(THREAD_LOOK_S)
+        return False
 
     async def _pin_reads(self, effect: PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on)

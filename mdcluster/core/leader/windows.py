@@ -27,7 +27,7 @@ IDLE_GROWTH = 8
 SPARSE_SECTORS = 16 * 2048
 """A mostly clean window counts as this large at most: the next one may be dirty throughout."""
 LIMITED_WINDOW_MS = 500
-"""With a speed limit, a window covers at most this much time: a larger one gains no speed."""
+"""With a speed limit, a window covers about this much time: a larger one gains no speed."""
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
@@ -114,9 +114,8 @@ class Pace:
         limits = self.limits
         if not limits.speed_max_kib:
             return limits
-        useful = max(
-            2 * limits.speed_max_kib * LIMITED_WINDOW_MS // 1000, limits.window_min_sectors
-        )
+        span_ms = max(LIMITED_WINDOW_MS, 2 * self._target_ms())
+        useful = max(2 * limits.speed_max_kib * span_ms // 1000, limits.window_min_sectors)
         return replace(limits, window_max_sectors=min(useful, limits.window_max_sectors))
 
     def announced(self, complete: int, hi: int, since_ms: int) -> None:
@@ -147,7 +146,7 @@ class Pace:
                 self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self._bounds()
             )
         self._trials = {end for end in self._trials if end > hi}
-        return self._copied_since_ms + pace_ms(sectors, self.limits.speed_max_kib)
+        return since_ms + pace_ms(sectors, self.limits.speed_max_kib)
 
     def _idle_window_ms(self) -> int:
         """Half of the time that a range is suspended: it is announced one window ahead."""

@@ -622,6 +622,15 @@ def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
     assert bench.held(N2)[0] == 8 * MIB
 
 
+def test_a_speed_limit_counts_the_wait_for_confirmations():
+    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=16384))
+    bench.running()
+    bench.later(30)
+    bench.ack(N2)
+    bench.reached(8 * MIB)
+    assert "is pausing for 470 ms: speed limit" in bench.waits_for()
+
+
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
     """Or a member that comes back after an hour would take as long as a new one."""
     bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=16384))

@@ -315,6 +315,14 @@ async def test_a_hold_over_a_failed_write_is_not_clean(rig: Rig) -> None:
     await rig.until(Held(ARRAY, 0, 8, False, ""))
 
 
+@pytest.mark.parametrize(("busy_looks", "clean"), [(2, True), (100, False)])
+async def test_a_hold_waits_briefly_for_the_thread_that_it_woke(rig, busy_looks, clean):
+    statuses = iter([replace(STATUS, thread_idle=False)] * busy_looks)
+    rig.driver.status = lambda _: next(statuses, STATUS)
+    rig.start(HoldRange(ARRAY, 0, 8))
+    await rig.until(Held(ARRAY, 0, 8, clean, ""))
+
+
 async def test_a_hold_that_never_returns_is_a_hang(rig: Rig) -> None:
     rig.driver.errors["hold"] = HungError("md is stuck")
     rig.start(HoldRange(ARRAY, 0, 8))
