@@ -359,7 +359,8 @@ class Members:
     async def _mark(self, array: ArrayId, member: NewMember, seen: Look) -> Marked | str:
         # The local md keeps its exclusive claim on a faulty member until that is removed.
         attached = any(
-            state.member(member.device) and any(life.node == self._me for life in state.running)
+            state.member(member.device) not in (None, *state.writable)
+            and any(life.node == self._me for life in state.running)
             for state in self.arrays()
         )
         call = partial(mark, seen, array, member, self._gate.check, exclusive=not attached)
