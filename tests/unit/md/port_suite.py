@@ -295,23 +295,6 @@ class PortSuite:
             for one in (device(1), device(2)):
                 assert lab.data_of(one)[chunk_bytes : chunk_bytes + BLOCK] == b"b" * BLOCK
 
-    @pytest.mark.parametrize("level", [1, 10])
-    async def test_a_write_that_the_failed_mirror_refused_too(self, lab, level):
-        await lab.start(array(level))
-        await lab.write(0, b"a" * BLOCK)
-        lab.break_writes(device(0))
-        lab.break_writes(device(1))
-        write = asyncio.create_task(lab.write(0, b"b" * BLOCK))
-        await lab.failure_of(device(0))
-        await lab.failure_of(device(1))
-        await until(lambda: lab.driver.status(ARRAY).thread_idle)
-        await lab.driver.fail(ARRAY, device(0))
-        await lab.driver.unblock(ARRAY, device(0))
-        await lab.driver.unblock(ARRAY, device(1))
-        await lab.driver.activate(ARRAY)
-        await until(write.done)
-        assert isinstance(write.exception(), OSError)
-
     async def test_read_error_is_answered_by_another_member(self, lab: Lab) -> None:
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)

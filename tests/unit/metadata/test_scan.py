@@ -259,5 +259,5 @@ def test_any_superblock_with_a_right_checksum(pair: Images, one: Superblock) -> 
 
 
 def test_too_many_devices() -> None:
-    with pytest.raises(ValueError, match="at most 2048"):
-        scan.scan(str(number) for number in range(2049))
+    with pytest.raises(ValueError, match="at most 16384"):
+        scan.scan(str(number) for number in range(16385))

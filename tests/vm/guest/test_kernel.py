@@ -534,6 +534,24 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite):
         await asyncio.wait_for(write, PATIENCE_S)
         assert lab.data_of(last)[:BLOCK] == DATA
 
+    @pytest.mark.parametrize("level", [1, 10])
+    async def test_a_write_that_the_failed_mirror_refused_too(self, lab, level):
+        mirror, last = member(0).device, member(1).device
+        await lab.start(array(level))
+        await lab.write(0, b"a" * BLOCK)
+        lab.break_writes(mirror)
+        lab.break_writes(last)
+        write = asyncio.create_task(lab.write(0, b"b" * BLOCK))
+        await lab.failure_of(mirror)
+        await lab.failure_of(last)
+        await until(lambda: lab.driver.status(ARRAY).thread_idle)
+        await lab.driver.fail(ARRAY, mirror)
+        await lab.driver.unblock(ARRAY, mirror)
+        await lab.driver.unblock(ARRAY, last)
+        await lab.driver.activate(ARRAY)
+        await until(write.done)
+        assert isinstance(write.exception(), OSError)
+
     async def test_a_member_that_stays_gets_what_it_refused_while_a_hold_is_moved(
         self, lab: KernelLab
     ) -> None:
