@@ -1,4 +1,4 @@
-"""The previous release, installed from the git history."""
+"""Earlier releases, installed from the git history."""
 
 import subprocess
 import sys
@@ -11,19 +11,19 @@ VERSION = "0.2.0.dev0"
 ROOT = Path(__file__).parents[1]
 
 
-def install(target):
+def install(target, commit=COMMIT, version=VERSION):
     """Lay the release out in `target` as its wheel does; returns the command of its Python."""
-    command = ["git", "-C", ROOT, "archive", COMMIT, "mdcluster", "daemon", "tools"]
+    command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
         pytest.skip(
-            f"this copy has no git history with {COMMIT}, so no rolling upgrade is run; "
+            f"this copy has no git history with {commit}, so no rolling upgrade is run; "
             "tests/unit/test_released_formats.py still opens that release's stored formats"
         )
-    metadata = target / f"mdcluster-{VERSION}.dist-info/METADATA"
+    metadata = target / f"mdcluster-{version}.dist-info/METADATA"
     metadata.parent.mkdir(parents=True)
-    metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {VERSION}\n")
+    metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {version}\n")
     subprocess.run(["tar", "-xC", target], input=archive, check=True)
     for package in ("daemon", "tools"):
         (target / package).rename(target / "mdcluster" / package)

@@ -139,3 +139,35 @@ def assert_no_way_back(daemon, old):
     assert daemon.wait_end() == 3
     assert f"has format {LEVEL}" in daemon.text
     assert (daemon.state_dir / "journal").read_bytes() == journal
+
+
+def test_rolling_upgrade_from_level_3(tmp_path):
+    old = released.install(tmp_path / "old", "589c7a5", "0.3.0")
+    with MixedCluster(tmp_path, default_timings=True) as cluster:
+        for daemon in cluster.daemons.values():
+            daemon.python = old
+        cluster.start_all()
+        legs = {x: [cluster.image(f"{x}{n}", 8) for n in range(2)] for x in ARRAYS}
+        for array, level in zip(ARRAYS, ("-l1", "-l10"), strict=True):
+            cluster.mdcadm(old, "a", "-CR", array, level, "-n2", "--assume-clean", *legs[array])
+        loads = [Workload(cluster.sockets(x), spread(60, 256, 3, 1), pause_s=0.05) for x in ARRAYS]
+        grow = ("--grow", "one", "--bitmap-chunk=1M")
+        with loads[0], loads[1]:
+            cluster.install("a", NEW, loads)
+            for writer in "ba":
+                cluster.mdcadm(NEW, "a", "--transfer", writer)
+                assert "level 4" in cluster.mdcadm(NEW, "a", *grow, "--json", code=1)
+                cluster.mdcadm(NEW, "a", "one", "--fail", legs["one"][1])
+                cluster.mdcadm(NEW, "a", "one", "--re-add", legs["one"][1])
+                cluster.until_in_sync("one")
+            for name in "bc":
+                cluster.install(name, NEW, loads)
+            cluster.until(lambda: cluster["a"].status().feature_level == LEVEL, "the level rises")
+            cluster.until_in_sync("one")
+            cluster.mdcadm(NEW, "a", *grow)
+            assert cluster.mdcadm(old, "a", "--detail", "one")
+        cluster.assert_undisturbed()
+        for array, load in zip(ARRAYS, loads, strict=True):
+            verify_everywhere(load.sockets, load.known)
+            cluster.stop_array(array)
+            assert_identical(legs[array])
