@@ -36,13 +36,13 @@ def measure(stack: Stack) -> dict[str, float]:
 
 def _run_pass(stack: Mdcluster) -> dict[str, float]:
     first = stack.lab.guests[0]
-    with Ears(stack.cluster, [first.name], "sync_moved", "sync_finished") as ears:
+    with Ears(stack.cluster, [first.name], "sync_started", "sync_moved", "sync_finished") as ears:
         stack.create(SIZE_MIB, clean=False)
         ears.until(lambda one: one.kind == "sync_finished")
     began_s, ended_s = copy_span_s(first.run("dmesg").out)
     started_s, finished_s = (
-        datetime.fromisoformat(stack.cluster.events(first.name, kind)[-1]["time"]).timestamp()
-        for kind in ("sync_started", "sync_finished")
+        datetime.fromisoformat(one.fields["time"]).timestamp()
+        for one in (ears.heard[0], ears.heard[-1])
     )
     return {
         "windows": sum(one.kind == "sync_moved" for one in ears.heard),
