@@ -27,6 +27,8 @@ from mdcluster.md.kernel.state import SAMPLE_GAP_S, Attached, status_of
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 
 LOOK_MS: Final = 200
+RETRY_MS: Final = 1
+"""Doubles while writes wait for an answer: md notifies write-pending only once."""
 _WELL: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
@@ -145,10 +147,14 @@ class Watch:
     def _answer_until_gone(self, fd: int) -> None:
         poller = select.poll()
         poller.register(fd, select.POLLPRI | select.POLLERR)
+        retry_ms = RETRY_MS
         while not self._closing.is_set():
             if os.pread(fd, 64, 0).startswith(b"write-pending") and self._array.activated:
                 self._answer()
-            poller.poll(LOOK_MS)
+                wait_ms, retry_ms = retry_ms, min(2 * retry_ms, LOOK_MS)
+            else:
+                wait_ms, retry_ms = LOOK_MS, RETRY_MS
+            poller.poll(wait_ms)
 
     def _answer(self) -> None:
         """The very first write finds nothing in flight: it need not wait for a second sample."""

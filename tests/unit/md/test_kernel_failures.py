@@ -725,3 +725,17 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     found.activate()
     found.complete(last, [(start + 64, 8)])
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
+
+
+def test_a_first_write_is_answered_without_waiting_for_the_next_look(md, tmp_path, monkeypatch):
+    found, answered, calm = md.running(tmp_path), Event(), iter([False, False])
+    found.activated, found.answer = True, answered.set
+    md.attribute("array_state", "write-pending")
+    monkeypatch.setattr(type(found), "calm", property(lambda _: next(calm, True)))
+    monkeypatch.setattr(kernel_watch, "LOOK_MS", 2000 * PATIENCE_S)
+    watch = Watch(found, lambda *_: None)
+    watch.start()
+    try:
+        assert answered.wait(PATIENCE_S)
+    finally:
+        watch.stop()
