@@ -61,6 +61,9 @@ TRIES_MAX = 8
 
 STUCK_RETRY_MS = 60_000
 
+IDLE_CHECKPOINT_INTERVALS = 5
+"""Between checkpoints while windows are large: otherwise each window would pay for a commit."""
+
 CHECKPOINT_PATIENCE = 10
 """For how many intervals a checkpoint may be on its way before another one is proposed."""
 
@@ -557,7 +560,8 @@ class Pass:
     def _checkpoint(self) -> None:
         now_ms = self._env.now_ms
         pending = self._checkpointed < self._checkpoint_asked
-        wait_ms = self._env.timing.checkpoint_ms * (CHECKPOINT_PATIENCE if pending else 1)
+        usual = IDLE_CHECKPOINT_INTERVALS if self._pace.idle and self._pace.ahead else 1
+        wait_ms = self._env.timing.checkpoint_ms * (CHECKPOINT_PATIENCE if pending else usual)
         if now_ms - self._checkpoint_ms < wait_ms:
             return
         if self._checkpointed < self._complete < self._end:

@@ -111,12 +111,12 @@ class Bench:
     def idle(self) -> bool:
         return self.now.idle
 
-    def ack(self, *lives: Life, problem: str = "") -> list[Effect]:
+    def ack(self, *lives: Life, problem: str = "", idle=False) -> list[Effect]:
         """Each confirms the last Hold it was sent."""
         for life in lives:
             m = self.sent[life.node]
             self.now.on_hold_ack(
-                life, HoldAck(m.term, m.array, m.serial, m.lo_sectors, m.hi_sectors, problem)
+                life, HoldAck(m.term, m.array, m.serial, m.lo_sectors, m.hi_sectors, problem, idle)
             )
         return self.take()
 
@@ -133,11 +133,12 @@ class Bench:
         next_dirty: int | None = None,
         problem: str = "",
         mismatched: int = 0,
+        writes=None,
     ) -> list[Effect]:
         dirty = hi if next_dirty is None else next_dirty
         serial = self.now.serial
         self.now.on_sync_reached(
-            SyncReached(ARRAY, serial, hi, planned, copied, dirty, problem, mismatched)
+            SyncReached(ARRAY, serial, hi, planned, copied, dirty, problem, mismatched, writes)
         )
         return self.take()
 
@@ -629,6 +630,19 @@ def test_a_speed_limit_counts_the_wait_for_confirmations():
     bench.ack(N2)
     bench.reached(8 * MIB)
     assert "is pausing for 470 ms: speed limit" in bench.waits_for()
+
+
+@pytest.mark.parametrize(
+    ("follower_idle", "own_writes", "grows"), [(True, 0, True), (False, 0, False), (True, 1, False)]
+)
+def test_windows_grow_only_while_every_node_is_idle(follower_idle, own_writes, grows):
+    bench = Bench(resync(), (N2,))
+    bench.running()
+    for _ in range(2):  # the window, and the one ahead
+        bench.ack(N2, idle=follower_idle)
+    bench.later(100)
+    bench.reached(8 * MIB, copied=8 * MIB, planned=8 * MIB, writes=own_writes)
+    assert bench.held(N2) == (8 * MIB, (48 if grows else 24) * MIB)
 
 
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
