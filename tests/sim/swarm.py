@@ -57,6 +57,8 @@ PER_NODE = 0.25
 """In how many seeds arrays are stopped and started on single nodes."""
 NO_BITMAP = 0.2
 """In how many seeds bitmaps are removed and added."""
+RESHAPES = 0.1
+"""In how many seeds arrays change their size and shape more often than in others."""
 SLOW_STORES = 0.2
 """In how many seeds state directories are slow at times."""
 WATCHDOGS = 0.2
@@ -172,6 +174,8 @@ def _vary_arrays(mix: Mix, rng: Random) -> None:
     if rng.random() < NO_BITMAP:
         mix.admin += ("toggle_bitmap",) * 3
         mix.bitmap = rng.random() < 0.3
+    if rng.random() < RESHAPES:
+        mix.admin += ("size", "raid_disks") * 3
 
 
 class Run:
