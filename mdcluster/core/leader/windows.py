@@ -26,7 +26,7 @@ IDLE_GROWTH = 8
 """The most that one idle window exceeds the amount that the speed was measured on."""
 SPARSE_SECTORS = 16 * 2048
 """A mostly clean window counts as this large at most: the next one may be dirty throughout."""
-LIMITED_WINDOW_MS = 500
+LIMITED_WINDOW_MS = 250
 """With a speed limit, a window covers about this much time: a larger one gains no speed."""
 
 

@@ -609,27 +609,27 @@ def test_windows_shrink_when_writes_are_held_too_long_and_grow_again() -> None:
 
 
 def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
-    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=16384))
+    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=32768))
     bench.running()
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 8 * MIB)]
     assert bench.held(N2) == (0, 8 * MIB)  # nothing ahead
     bench.later(100)
     assert bench.reached(8 * MIB) == []
     assert bench.held(N2) == (0, 0)
-    assert "is pausing for 400 ms: speed limit" in bench.waits_for()
-    bench.later(399)
+    assert "is pausing for 150 ms: speed limit" in bench.waits_for()
+    bench.later(149)
     assert bench.held(N2) == (0, 0)
     bench.later(1)
     assert bench.held(N2)[0] == 8 * MIB
 
 
 def test_a_speed_limit_counts_the_wait_for_confirmations():
-    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=16384))
+    bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=32768))
     bench.running()
     bench.later(30)
     bench.ack(N2)
     bench.reached(8 * MIB)
-    assert "is pausing for 470 ms: speed limit" in bench.waits_for()
+    assert "is pausing for 220 ms: speed limit" in bench.waits_for()
 
 
 @pytest.mark.parametrize(
@@ -647,12 +647,12 @@ def test_windows_grow_only_while_every_node_is_idle(follower_idle, own_writes, g
 
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
     """Or a member that comes back after an hour would take as long as a new one."""
-    bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=16384))
+    bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=32768))
     bench.begin()
     bench.bits(next_dirty=48 * MIB)
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 56 * MIB)]  # from 0 on: md notes own writes
     bench.reached(56 * MIB)
-    assert "is pausing for 500 ms: speed limit" in bench.waits_for()
+    assert "is pausing for 250 ms: speed limit" in bench.waits_for()
 
 
 # --- checkpoints -------------------------------------------------------------------------------

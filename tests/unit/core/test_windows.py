@@ -152,7 +152,7 @@ def test_clean_windows_do_not_grow_to_the_limit(idle):
 
 
 def test_a_speed_limit_keeps_windows_small_whatever_the_bitmap_chunk():
-    pace = Pace(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=10240))
+    pace = Pace(Env(N1, "one", Timing(), seed=1), SyncLimits(speed_max_kib=20480))
     pace.idle = True
     for chunk_mib in (1, 16, 64):
         assert (
