@@ -459,8 +459,14 @@ class Checkers:
                     f"(6) {host.name} copies block {block} over a write of {other.name} "
                     f"({'held' if busy[0] in there.held else 'in flight'})"
                 )
-            if other is not host and not self._holds(there, block):
+            if other is not host and not (self._holds(there, block) or self._stopped(there)):
                 self.fail(f"(6) {host.name} copies block {block}, {other.name} does not hold it")
+
+    def _stopped(self, array: MdArray) -> bool:
+        """Its prepared stop is committed. The model keeps such an array; a driver does not."""
+        host = array.host
+        listed = any(s.uuid == array.uuid and host.life in s.running for s in self.newest_arrays())
+        return array.closing and array.uuid in host.shell.stopping.values() and not listed
 
     @staticmethod
     def _holds(array: MdArray, block: int) -> bool:
