@@ -254,7 +254,14 @@ class Store:
             self._compact()
 
     def _raise_format(self, records: Sequence[Record]) -> None:
-        """The head must name the new format before the first record of that format is stored."""
+        """The head must name the new format before the first record of that format is stored.
+
+        It also follows the cluster's feature level, so that an older program refuses the journal.
+        """
+        for record in records:
+            state = record.entry.state if isinstance(record, EntryRecord) else None
+            if isinstance(state, ClusterState) and state.level > self._format:
+                self._format, self._rewrite_due = state.level, True
         while self._format < FORMAT:
             try:
                 _codec(self._format).encode(Batch(tuple(records)))

@@ -171,3 +171,4 @@ def test_rolling_upgrade_from_level_3(tmp_path):
             verify_everywhere(load.sockets, load.known)
             cluster.stop_array(array)
             assert_identical(legs[array])
+        assert_no_way_back(cluster["a"], old)

@@ -40,6 +40,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
         node = load_or_create(lock).node
     store = Store.open(tmp_path / "state", fresh=False)
     store.close()
+    assert store.path.read_bytes().startswith(b"mdcjrnl%d " % LEVELS[release])
     cluster, array = (record.entry for record in store.memory.entries.values())
     assert (cluster.state.level, cluster.state.voters[0].node) == (LEVELS[release], str(node))
     assert [member.state for member in array.state.members] == ["in_sync", "in_sync", "faulty"]
@@ -59,16 +60,17 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     assert read_notes(tmp_path / "notes") == Notes("array", 24, False, members)
 
 
-def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path):
+@pytest.mark.parametrize("level", [3, 4])
+def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path, level):
     unpack("bb6213a", tmp_path)
     store = Store.open(tmp_path / "state", fresh=False)
     store.append([PromiseRecord(Promise(9, None))])
     assert store.path.read_bytes().startswith(b"mdcjrnl2 ")
     old = store.memory.entries[CLUSTER_KEY].entry
-    new = replace(old, stamp=old.stamp.next(9), state=replace(old.state, level=3))
+    new = replace(old, stamp=old.stamp.next(9), state=replace(old.state, level=level))
     store.append([EntryRecord(new, old.stamp)])
     store.close()
-    assert store.path.read_bytes().startswith(b"mdcjrnl3 ")
+    assert store.path.read_bytes().startswith(b"mdcjrnl%d " % level)
     again = Store.open(tmp_path / "state", fresh=False)
     again.close()
     assert again.memory == store.memory
