@@ -437,6 +437,8 @@ class Run:
 
     def _change_roles(self) -> None:
         """Some voters, perhaps all but one, are to be spectators; not every node hears of it."""
+        if not self.world.check.seen:
+            return  # before the bootstrap: `_other_roles` needs all first voters to be founders
         lines = self._other_roles(self._lines(self.mix.hosts))
         self.world.load["roles"] += 1
         for host in self.world.hosts:
