@@ -39,7 +39,8 @@ from mdcluster.md.kernel.members import KernelMembers
 from mdcluster.md.kernel.state import Attached
 
 LOOK_MS: Final = 20
-"""How often to look when md tells nothing (sync_completed is notified at most stops)."""
+"""The first look when md tells nothing (sync_completed is notified at most stops). Later ones
+back off to CHECK_S: each takes the processor from the copy."""
 CHECK_S: Final = 0.2
 """How often to look for failed members while md copies."""
 LAST_PIECE_SECTORS: Final = 128
@@ -327,7 +328,8 @@ class KernelSync:
         try:
             poller = select.poll()
             poller.register(fd, select.POLLPRI | select.POLLERR)
-            check_s = time.monotonic() + CHECK_S
+            began_s = time.monotonic()
+            check_s = began_s + CHECK_S
             while True:
                 done = os.pread(fd, 64, 0).split()[0]  # also rearms the poll
                 on_the_way = done.isdigit() and (md_sectors is None or int(done) < md_sectors)
@@ -337,7 +339,7 @@ class KernelSync:
                     self._refuse_if_stopped()
                     self._refuse_if_pending()
                     check_s = time.monotonic() + CHECK_S
-                poller.poll(LOOK_MS)
+                poller.poll(max(LOOK_MS, 1000 * min(time.monotonic() - began_s, CHECK_S)))
         finally:
             os.close(fd)
 
