@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from mdcluster.control.verbs import Verb
 from tests.vm.cluster.harness import SLOW_RESYNC
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Disk, Guest, Mood
@@ -32,7 +33,8 @@ def test_programs_that_know_nothing_of_clusters(proof: Proof) -> None:
     guest = proof.lab[follower]
     guest.run("mdadm --create /dev/md0 -e 1.2 --run -l1 -n2 /dev/mapper/d3 missing")
     cluster.until(lambda: not is_the_kernels(guest), "the copy is there")
-    proof.fresh()
+    proof.fresh(paused=True)
+    cluster.still(Verb.RESUME)
 
     def complete() -> bool:
         now = shown(guest)
@@ -40,7 +42,8 @@ def test_programs_that_know_nothing_of_clusters(proof: Proof) -> None:
 
     cluster.until(complete, "the writer's resync is seen, and the host's own array, started")
     now = shown(guest)
-    assert "super 1.2 [2/2] [UU]" in now["md_data"] and "super 1.2 [2/1] [U_]" in now["md0"]
+    assert re.search(r"super 1\.2 (512K chunks 2 near-copies )?\[2/2] \[UU]", now["md_data"])
+    assert "super 1.2 [2/1] [U_]" in now["md0"]
 
     real = guest.run(
         "mkdir -p /run/p; mount -t proc p /run/p; cat /run/p/mdstat; umount /run/p"
