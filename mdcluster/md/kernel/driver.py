@@ -412,7 +412,7 @@ class KernelDriver:
                 key,
                 self._hold_deadline_ms,
                 partial(target.suspend, self._hold_deadline_ms / 1000),
-                _devices_first(target),
+                _move_goes_on(target),
             )
         except AccessLateError as error:
             if why := target.held_by_failure() or target.unanswered:
@@ -593,6 +593,16 @@ def _devices_first(target: KernelArray) -> Callable[[], bool]:
     whose md hangs is fenced, and the same disk may keep all hosts waiting."""
     end_s = time.monotonic() + DEVICES_S
     return lambda: time.monotonic() < end_s and target.waits_for_devices
+
+
+def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
+    """As `_devices_first`, and while a failed write keeps the move inside md. Any answer gives the
+    next node its turn, and two nodes stuck there would wait for each other."""
+    end_s = time.monotonic() + DEVICES_S
+    return lambda: (
+        time.monotonic() < end_s
+        and (target.waits_for_devices or (target.in_the_way and bool(target.held_by_failure())))
+    )
 
 
 def _assemble(array: KernelArray, paths: dict[DeviceId, str], slot: int, root: Path) -> None:

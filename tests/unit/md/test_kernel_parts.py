@@ -348,6 +348,34 @@ async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
     answers.set()
 
 
+@pytest.mark.parametrize("within_md", [True, False])
+async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
+    in_use, tmp_path, monkeypatch, within_md
+):
+    """The answer gives the next node its turn, and two nodes stuck in md wait for each other."""
+    driver = KernelDriver(lambda: None, hold_deadline_ms=20, notes_dir=tmp_path, root=tmp_path)
+    driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
+    freed, deadlines = threading.Event(), []
+
+    def waits_for_devices(_):
+        deadlines.append(None)
+        if len(deadlines) == 3:
+            freed.set()
+        return False
+
+    monkeypatch.setattr(in_use, "suspend", lambda _: freed.wait())
+    monkeypatch.setattr(in_use, "held_by_failure", lambda: "the failure of a member is pending")
+    monkeypatch.setattr(KernelArray, "in_the_way", within_md)
+    monkeypatch.setattr(KernelArray, "waits_for_devices", property(waits_for_devices))
+    if within_md:
+        await driver.hold(ARRAY, 0, 8)
+        assert freed.is_set()
+    else:
+        with pytest.raises(DriverError, match="failure pending"):
+            await driver.hold(ARRAY, 0, 8)
+        freed.set()
+
+
 async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_being_moved(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
