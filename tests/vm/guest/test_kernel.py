@@ -496,6 +496,25 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite):
         assert (status.suspend_lo_sectors, status.suspend_hi_sectors) == (1024, 2048)
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
+    async def test_a_move_under_mds_lock_keeps_its_turn_past_the_deadline(self, lab):
+        """Since 6.7 it holds no lock, and nodes take no turns."""
+        await lab.driver.close()
+        driver = lab.driver = lab.new_driver(hold_deadline_ms=1_000)
+        driver.listen(lab)
+        await lab.start(array(level=10))
+        broken = member(1).device
+        hold, writes = await failing_as_a_hold_is_moved(lab)
+        await lab.failure_of(broken)
+        await asyncio.wait([hold], timeout=4)
+        kept_turn = not hold.done()
+        await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
+        await driver.unblock(ARRAY, broken)
+        await driver.activate(ARRAY)
+        await asyncio.gather(*writes)
+        await asyncio.gather(hold, return_exceptions=True)
+        assert kept_turn == driver.serial_holds
+        assert await lab.read(0, 8 * BLOCK) == 8 * DATA
+
     @pytest.mark.parametrize("level", [1, 10])
     async def test_the_last_good_member_refuses_writes_while_a_hold_is_moved(
         self, lab: KernelLab, level: int
