@@ -20,8 +20,9 @@ from mdcluster.tools.output import Output, device_of
 
 
 class Assembly:
-    """A file given with --config is binding, as in mdadm. The default mdadm.conf need not list the
-    cluster's arrays, and its DEVICE lines may hide their members from mdadm on purpose."""
+    """A file given with --config is binding, as in mdadm, except for an array that is named on the
+    command line and has no line there. The default mdadm.conf need not list the cluster's arrays,
+    and its DEVICE lines may hide their members from mdadm on purpose."""
 
     def __init__(self, command: Command, client: Client, output: Output) -> None:
         self._command = command
@@ -81,7 +82,10 @@ class Assembly:
         line = next((line for line in self._lines if line.is_for(name)), None)
         if line is None:
             if self._binding:
-                raise _refused(f"{device} not identified in config file {file}; add an ARRAY line")
+                self._output.say(
+                    f"warning: {device} not identified in config file {file}; ignoring the file "
+                    "and using the cluster's record of the array; add an ARRAY line"
+                )
             return name, ()
         found = [array for array in self._arrays if _identifies(line, array)]
         if len(found) != 1:

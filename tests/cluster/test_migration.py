@@ -76,7 +76,6 @@ def test_assemble_follows_the_config_file(cluster, mdcadm, stopped, tmp_path):
     assert "No such file" in mdcadm("-A", "/dev/md/x", "-c", conf, code=1)
     for text in (
         f"ARRAY /dev/md/x UUID={'1' * 32}",
-        f"ARRAY /dev/md/other UUID={uuid}",
         f"ARRAY /dev/md/x UUID={uuid} devices={first}",
         f"DEVICE {first}\nARRAY /dev/md/x UUID={uuid}",
     ):
@@ -88,6 +87,22 @@ def test_assemble_follows_the_config_file(cluster, mdcadm, stopped, tmp_path):
         assert "/dev/md/x has been started with 2" in mdcadm("-A", "/dev/md400", "-c", conf)
         mdcadm("--readonly", "x", "--config", conf)
         mdcadm("--stop", "x", "--config", conf)
+
+
+def test_an_array_without_a_line_in_the_config_file_starts(cluster, mdcadm, stopped, tmp_path):
+    stopped("y")
+    conf = tmp_path / "conf"
+    for text, option in (
+        ("", "-A"),
+        (f"ARRAY /dev/md/other UUID={cluster.detail('y').uuid}", "-As"),
+        (f"DEVICE {tmp_path}/local*\nARRAY /dev/md/local UUID={'1' * 32}", "-A"),
+    ):
+        conf.write_text(text)
+        said = mdcadm(option, "/dev/md/y", f"--config={conf}")
+        assert f"warning: /dev/md/y not identified in config file {conf}" in said
+        assert "/dev/md/y has been started with 2" in said
+        mdcadm("--stop", "y")
+    mdcadm("-A", "/dev/md/unknown", f"--config={conf}", code=1)
 
 
 def test_a_numbered_array_is_named_as_by_mdadm(mdcadm, stopped):
