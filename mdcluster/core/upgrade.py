@@ -8,6 +8,7 @@
 * A node gets a vote only after it has stored the timings in force.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -34,6 +35,23 @@ if TYPE_CHECKING:
     from mdcluster.core.node import Node
 
 TIMER = "profile"
+
+
+def level_refusal(
+    changes: tuple[Change, ...],
+    cluster: ClusterState,
+    behind: Callable[[int], list[str]] = lambda _: [],
+) -> str:
+    """See `Upgrade.refusal`. behind: the names of the nodes that do not support a level."""
+    if cluster.level >= LEVEL or not cluster.uuid:
+        return ""
+    level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
+    if level <= cluster.level:
+        return ""
+    names = ", ".join(behind(level))
+    step = f"upgrade and start mdclusterd on {names}" if names else "try again in a moment"
+    cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
+    return Reason(Code.NEEDS_UPGRADE, cause, step)
 
 
 class Upgrade:
@@ -130,15 +148,7 @@ class Upgrade:
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
         """Why the feature level of `cluster` does not allow these changes; '' if it does."""
-        if cluster.level >= LEVEL or not cluster.uuid:
-            return ""
-        level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
-        if level <= cluster.level:
-            return ""
-        names = ", ".join(self.behind(level))
-        step = f"upgrade and start mdclusterd on {names}" if names else "try again in a moment"
-        cause = f"this needs feature level {level}, and the cluster is at {cluster.level}"
-        return Reason(Code.NEEDS_UPGRADE, cause, step)
+        return level_refusal(changes, cluster, self.behind)
 
     def _disagreeing(self) -> list[str]:
         """Names of the nodes that are not known to have this node's timings in their files."""

@@ -18,9 +18,10 @@ import stat
 import struct
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
 from mdcluster.md.buffers import aligned, aligned_buffer
@@ -85,7 +86,21 @@ class _Opened:
 class MemberIo:
     """An open member. Offsets in sectors from its start; errors are OSError."""
 
-    def __init__(self, path: str, opened: _Opened, settings: IoSettings) -> None:
+    def __init__(
+        self,
+        path: str,
+        opened: _Opened,
+        pool: Executor | IoSettings | None = None,
+        settings: IoSettings | None = None,
+    ) -> None:
+        """Call as (path, opened, settings), or as in version 0.2 with a pool before the settings.
+
+        The member owns that pool and shuts it down, but its I/O runs in the shared threads.
+        """
+        if isinstance(pool, IoSettings):
+            pool, settings = None, pool
+        if settings is None:
+            raise TypeError("MemberIo() needs the argument 'settings'")
         self.path = path
         self.size_bytes = opened.size_bytes
         self.align_bytes = opened.align_bytes
@@ -93,10 +108,15 @@ class MemberIo:
         self._fd, self._claim_fd = opened.fd, opened.claim_fd
         self._settings = settings
         self.can_punch = True  # until the device says otherwise
-        on_late_write = partial(settings.late.add, self.identity)
-        self._queue = IoQueue(path, settings.deadline_ms, on_late_write, self._close_if_idle)
+        self._pool = pool
         self._closing = False
         self._closed: asyncio.Future[None] | None = None
+
+    @cached_property
+    def _queue(self) -> IoQueue:
+        """Created at first use, so that the constructor needs no running event loop."""
+        on_late_write = partial(self._settings.late.add, self.identity)
+        return IoQueue(self.path, self._settings.deadline_ms, on_late_write, self._close_if_idle)
 
     @classmethod
     async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":
@@ -232,6 +252,8 @@ class MemberIo:
     def give_up(self) -> None:
         """No more accesses: also those end with an error that no thread has begun yet."""
         self._queue.give_up()
+        if self._pool is not None:
+            self._pool.shutdown(wait=False, cancel_futures=True)
 
     async def close(self) -> None:
         """No more accesses; the device is closed once the last one outstanding has returned."""

@@ -52,7 +52,7 @@ from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import in_the_way
 from mdcluster.core.rules.voters import change_voters, forget_array
-from mdcluster.core.upgrade import Upgrade
+from mdcluster.core.upgrade import Upgrade, level_refusal
 
 _SELF_CONTAINED = (MarkMembers, JoinRunner, LeaveRunner, EndLife, BeginSync, Checkpoint, EndSync)
 """Changes that come for all arrays at once, and whose rules look at no other array."""
@@ -70,9 +70,10 @@ class Evaluation:
         tracks: Callable[[], Mapping[str, Track]],
         missing: Callable[[Track, Commit], list[Life]],
         progress: Callable[[ArrayState], Checkpoint | None],
-        upgrade: Upgrade,
-        in_reach: Callable[[ClusterState], bool],
+        upgrade: Upgrade | None = None,
+        in_reach: Callable[[ClusterState], bool] = lambda _: True,
     ) -> None:
+        """The defaults are for callers of version 0.2: no shared timings, and no witness."""
         self._upgrade = upgrade
         self._in_reach = in_reach
         self._env = env
@@ -124,7 +125,8 @@ class Evaluation:
         change = ask.change
         cluster = state_of(self._tracks()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
-        if why := self._upgrade.refusal((change,), cluster):
+        refusal = self._upgrade.refusal if self._upgrade else level_refusal
+        if why := refusal((change,), cluster):
             return Refused(why)
         if isinstance(change, Reconfigure):
             return replace(
@@ -336,7 +338,7 @@ class Evaluation:
         if not self._in_reach(voters):
             return "the new voters would have no quorum; bring back the witness or another node"
         joins = isinstance(change, BindVoter) and voters.voter(change.node)
-        if joins and joins.node and not self._upgrade.has_stored(joins.node):
+        if joins and joins.node and self._upgrade and not self._upgrade.has_stored(joins.node):
             return f"{joins.name} gets its vote once it has stored the cluster's timings"
         for track in self._tracks().values():
             if track.key == CLUSTER_KEY or track.committed is None:

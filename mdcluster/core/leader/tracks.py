@@ -3,6 +3,8 @@
 from collections import deque
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import wraps
+from typing import Any, TypeVar
 
 from mdcluster.core.model import (
     ZERO,
@@ -22,6 +24,9 @@ QUEUE_MAX = 64
 
 OPEN_MAX = 64
 """Commits of one entry that may wait for their application at a time."""
+
+_T = TypeVar("_T")
+_BLOCKS_WRITES_INDEX = 16
 
 
 @dataclass(slots=True)
@@ -62,6 +67,27 @@ class Commit:
         return self.ask is not None and isinstance(self.ask.change, MarkMembers)
 
 
+def _with_old_argument_order(cls: type[_T]) -> type[_T]:
+    """Also accept the positional arguments of version 0.2, which had no `blocks_writes`.
+
+    The type of the next argument tells the orders apart: `reproject` now, `again_ms` then. Without
+    a next argument, the value sets both flags; each only makes the writer more careful.
+    """
+    init, index = cls.__init__, _BLOCKS_WRITES_INDEX
+
+    @wraps(init)
+    def either_order(self: _T, *args: Any, **keywords: Any) -> None:
+        if len(args) == index + 1:
+            keywords.setdefault("reproject", args[index])
+        elif len(args) > index + 1 and not isinstance(args[index + 1], bool):
+            args = (*args[:index], False, *args[index:])
+        init(self, *args, **keywords)
+
+    cls.__init__ = either_order  # type: ignore[method-assign, assignment]
+    return cls
+
+
+@_with_old_argument_order
 @dataclass(slots=True)
 class Track:
     """The pipeline of one entry."""
