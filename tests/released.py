@@ -8,10 +8,12 @@ import pytest
 
 COMMIT = "bb6213a"
 VERSION = "0.2.0.dev0"
+RELEASES = {COMMIT: (VERSION, 2), "589c7a5": ("0.3.0", 3), "227e223": ("0.4.0", 4)}
+"""By commit: the version and the feature level."""
 ROOT = Path(__file__).parents[1]
 
 
-def install(target, commit=COMMIT, version=VERSION):
+def install(target, commit=COMMIT, version=None):
     """Lay the release out in `target` as its wheel does; returns the command of its Python."""
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
@@ -21,6 +23,7 @@ def install(target, commit=COMMIT, version=VERSION):
             f"this copy has no git history with {commit}, so no rolling upgrade is run; "
             "tests/unit/test_released_formats.py still opens that release's stored formats"
         )
+    version = version or RELEASES[commit][0]
     metadata = target / f"mdcluster-{version}.dist-info/METADATA"
     metadata.parent.mkdir(parents=True)
     metadata.write_text(f"Metadata-Version: 2.1\nName: mdcluster\nVersion: {version}\n")

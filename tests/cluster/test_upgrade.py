@@ -1,11 +1,11 @@
-"""A rolling upgrade from the previous release, on its default timings, under verifying writers."""
+"""Rolling upgrades from earlier releases, on their default timings, under verifying writers."""
 
 import subprocess
 import sys
 
 import pytest
 
-from mdcluster.core.features import LEVEL
+from mdcluster.core.features import FIRST_LEVEL, LEVEL
 from mdcluster.version import VERSION
 from tests import released
 from tests.blocks import spread
@@ -60,13 +60,15 @@ class MixedCluster(ProofCluster):
             assert "payload" not in daemon.text, "a message could not be decoded"
 
 
-def test_rolling_upgrade(tmp_path):
-    old = released.install(tmp_path / "old")
+@pytest.mark.parametrize("commit", ["bb6213a", "227e223"])
+def test_rolling_upgrade(tmp_path, commit):
+    version, level = released.RELEASES[commit]
+    old = released.install(tmp_path / "old", commit)
     with MixedCluster(tmp_path, settings=SLOW, default_timings=True) as cluster:
         for daemon in cluster.daemons.values():
             daemon.python = old
         cluster.start_all()
-        assert cluster["a"].status().version == released.VERSION
+        assert cluster["a"].status().version == version
         one = [cluster.image(f"one{n}", 8) for n in range(3)]
         ten = [cluster.image(f"ten{n}", 48) for n in range(4)]
         for image in ten:
@@ -83,7 +85,7 @@ def test_rolling_upgrade(tmp_path):
             for x in ARRAYS
         ]
         with loads[0], loads[1]:
-            upgrade(cluster, old, loads)
+            upgrade(cluster, old, loads, version, level)
             assert "degraded" in cluster.mdcadm(old, "b", "--detail", "/dev/md/one")
             for name, daemon in cluster.daemons.items():
                 daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
@@ -99,10 +101,11 @@ def test_rolling_upgrade(tmp_path):
         for mirror in (one, ten[:2], ten[2:]):
             assert_identical(mirror)
         assert_holds(one[2], loads[0].known)
-        assert_no_way_back(cluster["a"], old)
+        if level < LEVEL:
+            assert_no_way_back(cluster["a"], old)
 
 
-def upgrade(cluster, old, loads):
+def upgrade(cluster, old, loads, version, level):
     cluster.install("a", NEW, loads)
     cluster.make_writer(NEW, "c")
     # Everyday commands of the new mdcadm must get through the old writer, and so must refusals.
@@ -116,16 +119,21 @@ def upgrade(cluster, old, loads):
     cluster.install("b", NEW, loads)
     cluster.make_writer(old, "a")
     status = cluster["b"].status()
-    assert (status.feature_level, status.to_upgrade) == (2, ("c",))
-    assert [node.version for node in status.nodes] == [VERSION, VERSION, "0.2"]
-    refusal = cluster.mdcadm(NEW, "b", "--stop", "--local", "/dev/md/one", "--json", code=1)
-    assert "upgrade and start mdclusterd on c" in refusal
+    assert (status.feature_level, status.to_upgrade) == (level, ("c",) if level < LEVEL else ())
+    shown = "0.2" if level == FIRST_LEVEL else version  # the first release does not send it
+    assert [node.version for node in status.nodes] == [VERSION, VERSION, shown]
+    if level == FIRST_LEVEL:
+        refusal = cluster.mdcadm(NEW, "b", "--stop", "--local", "/dev/md/one", "--json", code=1)
+        assert "upgrade and start mdclusterd on c" in refusal
     cluster.install("a", old, loads)  # back, with a journal that it wrote as the new writer
     cluster.install("c", NEW, loads)
     cluster.install("a", NEW, loads)
-    for daemon in cluster.living:
+    for daemon in cluster.living if level == FIRST_LEVEL else ():
         daemon.until_line(lambda line: "lease_ms 500 -> " in line.get("what", ""), "new defaults")
-        assert daemon.status().feature_level == LEVEL
+    cluster.until(
+        lambda: {daemon.status().feature_level for daemon in cluster.living} == {LEVEL},
+        "every node is at the newest level",
+    )
     assert cluster.detail("ten").sync is not None
     for report in ("--cluster", "--mdstat", "--history"):
         assert cluster.mdcadm(old, "a", report)
@@ -142,7 +150,7 @@ def assert_no_way_back(daemon, old):
 
 
 def test_rolling_upgrade_from_level_3(tmp_path):
-    old = released.install(tmp_path / "old", "589c7a5", "0.3.0")
+    old = released.install(tmp_path / "old", "589c7a5")
     with MixedCluster(tmp_path, default_timings=True) as cluster:
         for daemon in cluster.daemons.values():
             daemon.python = old

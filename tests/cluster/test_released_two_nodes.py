@@ -1,0 +1,109 @@
+"""What two nodes of a release stored still opens: etcd's keys, and the marks of --continue-without.
+
+tests/fixtures/record_two_nodes.py tells what happened to the nodes.
+"""
+
+import json
+import shutil
+import subprocess
+from base64 import b64decode
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.model import CLUSTER_KEY, Entry, Stamp
+from mdcluster.members.area import ENTRY_CODEC
+from mdcluster.members.survivor import shows_newer
+from mdcluster.metadata.scan import read_member
+from mdcluster.runtime.store import Store
+from mdcluster.witness.port import CODEC
+from tests.cluster.test_two_nodes import Pair, mdcadm
+from tests.etcd import Etcd
+from tests.unit.witness import kit
+from tests.unit.witness.test_etcd import connect
+
+pytestmark = pytest.mark.cluster
+
+FIXTURES = Path(__file__).parents[1] / "fixtures"
+
+
+@pytest.fixture(params=["227e223"])
+def recorded(request, tmp_path):
+    archive = FIXTURES / request.param / "two-nodes.tar.xz"
+    subprocess.run(["tar", "-xof", archive, "-C", tmp_path], check=True)
+    for state in tmp_path.glob("*/*/state"):
+        state.chmod(0o700)
+    return tmp_path
+
+
+def journal(node):
+    """Its term, and its entries by key."""
+    store = Store.open(node / "state", fresh=False)
+    store.close()
+    return store.memory.promise.term, {key: r.entry for key, r in store.memory.entries.items()}
+
+
+def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkeypatch):
+    dump = json.loads((recorded / "etcd/keys.json").read_text())
+    (term_a, _), (term_b, entries) = (journal(recorded / "etcd" / name) for name in "ab")
+    cluster = entries[CLUSTER_KEY].state
+    a, b = (cluster.named(name).node for name in "ab")
+    with Etcd(recorded / "server") as etcd:
+        client = connect(etcd.url, cluster=cluster.uuid)
+        post = client.backend._post
+        for item in dump["kvs"]:
+            post("kv/put", {"key": item["key"], "value": item["value"]})
+
+        def from_the_recorded_server(*args, **options):
+            """The witness's id includes etcd's cluster id, which depends on the port."""
+            return post(*args, **options) | {"header": dump["header"]}
+
+        monkeypatch.setattr(client.backend, "_post", from_the_recorded_server)
+        contents, accessed = client.read(), kit.read(client)
+        assert contents.id == cluster.witness.id
+        assert kit.terms(accessed) == {a: term_a, b: term_b}
+        assert accessed.snapshot.term == term_b > term_a
+        assert {entry.key: entry for entry in accessed.snapshot.entries} == entries
+        values = {b64decode(item["value"]) for item in dump["kvs"]}
+        assert {CODEC.encode(register) for register in contents.registers.values()} <= values
+
+        after = kit.write(client, a, term_b + 1)
+        assert kit.terms(after) == {a: term_b + 1, b: term_b}
+        assert after.snapshot == accessed.snapshot
+
+
+def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
+    term, entries = journal(recorded / "marks/b")
+    cluster = entries[CLUSTER_KEY]
+    a, b = (cluster.state.named(name).node for name in "ab")
+    for image, terms in (("m0", [term]), ("m1", [term, term + 1])):
+        member = read_member(str(recorded / "marks/images" / image))
+        assert not member.all_problems
+        marks = [record for ring in member.rings for record in ring.records_of("cluster")]
+        assert sorted((str(m.node_uuid), m.term, m.seq) for m in marks) == [
+            (b, t, 0) for t in terms
+        ]
+        for mark in marks:
+            entry = ENTRY_CODEC.decode_as(Entry, mark.payload)
+            assert (entry.stamp, entry.state) == (Stamp(mark.term, 0), cluster.state)
+    # With every commit known, only the last mark tells the nodes apart.
+    path = str(recorded / "marks/images/m1")
+    assert (shows_newer(path, entries, a), shows_newer(path, entries, b)) == (True, False)
+
+
+def test_upgraded_daemons_let_only_the_marked_node_continue(recorded):
+    base = recorded / "upgraded"
+    base.mkdir()
+    with Pair(base, 2, default_timings=True) as cluster:
+        shutil.copytree(recorded / "marks", base, dirs_exist_ok=True)
+        for name, other, outcome in (("a", "b", "conflict"), ("b", "a", "done")):
+            daemon = cluster[name]
+            daemon.start()
+            cluster.until_no_writer(daemon, f"--continue-without {other}")
+            (result,) = mdcadm(daemon, "--continue-without", other)["results"]
+            assert (result.get("code") or result["state"]) == outcome
+            if outcome != "done":
+                daemon.kill()
+        cluster.rejoin(cluster["a"])
+        address = f"nbd+unix:///?socket={cluster['a'].nbd('r')}"
+        subprocess.run(["qemu-io", "-fraw", "-cread -P 0x5a 0 64k", address], check=True)
