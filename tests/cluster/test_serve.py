@@ -3,11 +3,13 @@
 import json
 import os
 import select
+import signal
 import socket
 import struct
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import pytest
 
@@ -56,8 +58,22 @@ class Server:
         return self
 
     def __exit__(self, *_):
-        self.process.terminate()
-        assert self.process.wait(LIMIT_S) == 0
+        if self.process.returncode != -signal.SIGKILL:
+            self.process.terminate()
+            self.process.send_signal(signal.SIGCONT)
+            assert self.process.wait(LIMIT_S) == 0
+
+    @contextmanager
+    def child(self):
+        """A pidfd of its qemu-nbd, readable once that has exited."""
+        pid = self.process.pid
+        pidfd = os.pidfd_open(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()))
+        try:
+            yield pidfd
+        finally:
+            with suppress(ProcessLookupError):
+                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            os.close(pidfd)
 
     def until(self, *states):
         for state in states:
@@ -190,6 +206,105 @@ def test_a_write_left_on_a_failed_node_never_lands_on_newer_data(cluster, fault,
         assert qemu_io(second, "write -P 2 0 4k", LIMIT_S)
         first.until("listening")
         assert qemu_io(first, "read -P 2 0 4k", LIMIT_S)
+
+
+def follower(cluster):
+    writer = cluster.writer(LIMIT_S)
+    return next(daemon for daemon in cluster.living if daemon is not writer)
+
+
+def adm(daemon, verb):
+    return main([verb, "r", f"--socket={daemon.socket}"]) == 0
+
+
+def local_io(daemon, *commands):
+    words = [word for command in commands for word in ("-c", command)]
+    return succeeds("qemu-io", "-f", "raw", *words, f"nbd+unix:///r?socket={daemon.nbd('r')}")
+
+
+def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
+    victim = follower(cluster)
+    with Server(victim, "r") as server:
+        server.until("listening")
+        with server.connection() as client, server.child() as child:
+            victim.freeze()
+            send_write(client, 1)
+            assert not select.select([client], [], [], 0.3)[0]
+            server.process.send_signal(signal.SIGSTOP)
+            signal.pidfd_send_signal(child, signal.SIGSTOP)
+            victim.kill()
+            victim.start()
+            cluster.until(lambda: adm(victim, "--activate"), "the next activation", LIMIT_S)
+            assert local_io(victim, "write -P 2 0 4k")
+            signal.pidfd_send_signal(child, signal.SIGCONT)  # it reconnects at once, and after 1 s
+            assert local_io(victim, "sleep 1500", "read -P 2 0 4k")
+            server.process.send_signal(signal.SIGCONT)
+            assert client.recv(16) == b"", "neither a success nor an error"
+        server.until("listening")
+        assert qemu_io(server, "read -P 2 0 4k", LIMIT_S)
+
+
+def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
+    node = follower(cluster)
+    with Server(node, "r") as server:
+        server.until("listening")
+        with server.connection(), server.child() as child:
+            signal.pidfd_send_signal(child, signal.SIGSTOP)  # so that it misses the end of file
+            server.process.kill()
+            server.process.wait()
+            assert select.select([child], [], [], 10)[0]
+    with Server(node, "r") as server:
+        server.until("listening")
+        with server.connection() as client, server.child() as child:
+            signal.pidfd_send_signal(child, signal.SIGKILL)
+            assert client.recv(16) == b""
+        assert qemu_io(server, "write 0 4k", LIMIT_S)
+
+
+def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
+    """Without a lease the write waits in the daemon, so the stop is certain to meet it."""
+    node = follower(cluster)
+    others = [daemon for daemon in cluster.living if daemon is not node]
+    assert adm(node, "--activate")
+    image = f"driver=nbd,server.type=unix,server.path={node.nbd('r')},reconnect-delay={LIMIT_S}"
+    with subprocess.Popen(
+        ["qemu-io", "--image-opts", image], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+    ) as client:
+        try:
+            assert client.stdout.read(9) == b"qemu-io> "
+            for daemon in others:
+                daemon.freeze()
+            cluster.until(lambda: node.status().io_lease_ms_left == 0, "the lease has expired")
+            client.stdin.write(b"write -P 5 0 4k\n")
+            assert not select.select([client.stdout], [], [], 0.3)[0]
+            assert node.stop() == 0
+        finally:
+            for daemon in others:
+                daemon.thaw()
+        node.start()
+        cluster.until(lambda: adm(node, "--activate"), "the next activation", LIMIT_S)
+        assert b"wrote 4096/4096" in client.communicate(timeout=LIMIT_S)[0]
+    cluster.until(lambda: adm(node, "--deactivate"), "the client has gone")
+
+
+def test_a_client_under_load_survives_a_restart_of_the_daemon(cluster):
+    node = follower(cluster)
+    with Server(node, "r") as server:
+        image = f"{server.image},open-timeout={LIMIT_S},reconnect-delay={LIMIT_S}"
+        bench = "qemu-img bench -w -d 16 -s 64k -S 4k -c 1000000 --image-opts"
+        server.until("listening")
+        client = subprocess.Popen([*bench.split(), image])
+        try:
+            server.until("serving")
+            assert not select.select([server.process.stdout], [], [], 0.3)[0]
+            assert node.stop() == 0
+            server.until("standby")
+            node.start()
+            server.until("serving")
+            assert client.poll() is None
+        finally:
+            client.kill()
+            client.wait()
 
 
 def test_the_relay_passes_nothing_without_a_lease():

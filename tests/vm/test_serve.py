@@ -94,6 +94,16 @@ class Story:
         self.lab.network.heal()
         self.until(active, "standby")
 
+    def kill_server_under_a_suspended_write(self, active, standby):
+        """Its dying qemu-nbd keeps the array on that node, even against the next server."""
+        self.lab[active].run(f"echo 0 >{SUSPEND}_lo; echo 99999 >{SUSPEND}_hi; sleep 1")
+        self.processes[active].kill()  # qemu-nbd is in another process group
+        self.serve(active)
+        self.until(active, "standby")
+        assert (self.state(standby), self.cluster.detail().running) == ("standby", (active,))
+        self.lab[active].run(f"echo 0 >{SUSPEND}_hi")
+        self.progress("server killed")
+
 
 def test_a_client_survives_the_loss_of_a_path_and_of_either_server(lab):
     story = Story(lab)
@@ -101,6 +111,8 @@ def test_a_client_survives_the_loss_of_a_path_and_of_either_server(lab):
     try:
         story.start()
         story.progress("start")
+        (first,) = cluster.detail().running
+        story.kill_server_under_a_suspended_write(first, *{"node1", "node2"} - {first})
         (first,) = cluster.detail().running
         (second,) = {"node1", "node2"} - {first}
         story.cut_path_under_a_suspended_write(first, second)

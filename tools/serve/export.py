@@ -24,6 +24,7 @@ from mdcluster.gate import boottime_ms
 from mdcluster.tools.actions import proposal
 from mdcluster.tools.readiness import local_device
 from mdcluster.tools.serve import qemu
+from mdcluster.tools.serve.device import PinnedDevice
 from mdcluster.tools.serve.relay import Relay, listen
 
 POLL_S = 0.5
@@ -75,7 +76,7 @@ class Export:
             while True:
                 try:
                     self._step()
-                except ControlError as error:
+                except (ControlError, qemu.StartError) as error:  # the daemon may be stopping
                     self._stand_by(str(error), RETRY_S)
         finally:
             self._stop_listening()
@@ -122,15 +123,26 @@ class Export:
         if not (device and array.exclusive and len(array.running) == 1):
             raise ControlError("the array was changed during its activation")
         try:
-            client, peer = listener.accept()
-        except (BlockingIOError, ConnectionError):
-            return
-        options = [*self._tls, *qemu.image_options(array.name, device, readonly=array.readonly)]
-        with client, qemu.server(options) as server, closing(Relay(client, server)) as relay:
-            self._supervise(relay, f"client {peer[0]}", embedded=bool(array.nbd_uri))
+            pinned = PinnedDevice(device)
+        except FileNotFoundError:
+            raise ControlError("the array was stopped during its activation") from None
+        with closing(pinned):
+            try:
+                client, peer = listener.accept()
+            except (BlockingIOError, ConnectionError):
+                return
+            image = qemu.image_options(array.name, pinned.device, readonly=array.readonly)
+            with (
+                client,
+                qemu.server([*self._tls, *image], fds=pinned.fds) as server,
+                closing(Relay(client, server)) as relay,
+            ):
+                self._supervise(relay, pinned, f"client {peer[0]}", embedded=bool(array.nbd_uri))
 
-    def _supervise(self, relay: Relay, client: str, *, embedded: bool) -> None:
-        while not relay.ended.is_set():
+    def _supervise(
+        self, relay: Relay, pinned: PinnedDevice, client: str, *, embedded: bool
+    ) -> None:
+        while not relay.ended.is_set() and pinned.is_current():
             try:
                 status = self._renew_lease()
                 if status.io_lease_ms_left and not local_device(self._detail()):

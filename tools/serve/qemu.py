@@ -1,11 +1,13 @@
 """qemu-nbd: its command line, and one process on a private Unix socket."""
 
+import ctypes
 import os
+import signal
 import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from urllib.parse import parse_qs, urlsplit
 
@@ -15,7 +17,14 @@ PROGRAM = "qemu-nbd"
 START_S = 60.0
 EXIT_S = 1.0
 RECONNECT_S = 86_400
-"""If an embedded daemon dies, requests must wait: the client would not retry an I/O error."""
+"""If an embedded daemon dies, requests must wait: the client would not retry an I/O error.
+
+They wait until qemu-nbd is killed: it has no way to reach the next daemon (device.py)."""
+PR_SET_PDEATHSIG = 1
+
+
+class StartError(MdclusterError):
+    """qemu-nbd could not be run, or did not accept a connection."""
 
 
 def tls_options(directory: str) -> list[str]:
@@ -44,8 +53,13 @@ def check(tls: list[str]) -> None:
 
 
 @contextmanager
-def server(options: list[str], *, capture: bool = False) -> Iterator[socket.socket]:
-    """A connection to a new qemu-nbd. capture: its messages go into the error, not to stderr."""
+def server(
+    options: list[str], *, capture: bool = False, fds: tuple[int, ...] = ()
+) -> Iterator[socket.socket]:
+    """A connection to a new qemu-nbd, which inherits `fds` and is killed if this thread dies.
+
+    capture: its messages go into the error, not to stderr.
+    """
     with (
         tempfile.TemporaryDirectory(prefix="mdcadm-") as folder,
         socket.socket(socket.AF_UNIX) as connection,
@@ -58,9 +72,11 @@ def server(options: list[str], *, capture: bool = False) -> Iterator[socket.sock
                 stderr=subprocess.PIPE if capture else None,
                 errors="replace",
                 start_new_session=True,  # on Ctrl-C it would answer the client with errors
+                pass_fds=fds,
+                preexec_fn=_kill_with_parent(),  # noqa: PLW1509 - no relay thread is running
             )
         except OSError as error:
-            raise MdclusterError(
+            raise StartError(
                 f"cannot run {PROGRAM}: {error.strerror}; install it (Debian: qemu-utils)"
             ) from None
         try:
@@ -68,9 +84,9 @@ def server(options: list[str], *, capture: bool = False) -> Iterator[socket.sock
             while connection.connect_ex(path):
                 if process.poll() is not None:
                     said = process.communicate()[1] or f"exit code {process.returncode}"
-                    raise MdclusterError(f"{PROGRAM} did not start: {said}")
+                    raise StartError(f"{PROGRAM} did not start: {said}")
                 if time.monotonic() > deadline_s:
-                    raise MdclusterError(f"{PROGRAM} did not start within {START_S:g} s")
+                    raise StartError(f"{PROGRAM} did not start within {START_S:g} s")
                 time.sleep(0.02)
             yield connection
         finally:
@@ -79,6 +95,18 @@ def server(options: list[str], *, capture: bool = False) -> Iterator[socket.sock
             process.kill()
             with suppress(subprocess.TimeoutExpired):
                 process.communicate(timeout=EXIT_S)
+
+
+def _kill_with_parent() -> Callable[[], None]:
+    """To be run in the child. An orphan could keep the array open, or wait for it for a day."""
+    parent, prctl = os.getpid(), ctypes.CDLL(None).prctl
+
+    def arm() -> None:
+        prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+        if os.getppid() != parent:
+            os._exit(1)
+
+    return arm
 
 
 def _escaped(value: str) -> str:

@@ -13,6 +13,8 @@ all it asks for. What clients may rely on:
 - A write that the array has admitted is finished even if its client has gone: cancelled half-way
   it would leave the members different. Only `stop`, when its time is up, cancels. One that is
   not admitted yet, or not even read, dies with its client: it would land on newer data.
+- A request that meets a stopping array (ESHUTDOWN) gets no reply, and its connection ends. QEMU
+  repeats unanswered requests after it reconnects, but passes every error on to its user.
 """
 
 import asyncio
@@ -107,6 +109,7 @@ class _Connection:
         self._requests: dict[int, asyncio.Task[None]] = {}
         self._reader: asyncio.Task[None] | None = None
         self._ending = False
+        self.met_shutdown = False
 
     async def run(self) -> None:
         """Serve until the client leaves or `end` is called, and all it asked for is answered."""
@@ -191,6 +194,10 @@ class _Connection:
         try:
             data = await self._export.execute(request, payload, self._stream.has_peer)
         except OSError as failure:
+            if failure.errno == errno.ESHUTDOWN:
+                self.met_shutdown = True
+                self.end()
+                return
             error = proto.error_of(failure)
             _LOG.debug("NBD %s: %s answered: %s", self._export.name, request, failure)
         except MdclusterError as failure:
@@ -322,7 +329,8 @@ class NbdServer:
         task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        del self._connections[task]
+        if self._connections.pop(task).met_shutdown and self._accepting is not None:
+            self._accepting.cancel()  # or its client would reconnect in a loop until `stop`
         if not task.cancelled() and (failure := task.exception()) is not None:
             _LOG.error(
                 "NBD %s: internal error in a connection", self._export.name, exc_info=failure

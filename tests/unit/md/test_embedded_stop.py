@@ -11,7 +11,7 @@ from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.faults import Direction, Purpose
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.plan import Start, Stop, carry_out
-from tests.nbd_client import NbdClient, NbdConnectError
+from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError
 from tests.unit.md.embedded_lab import EmbeddedLab, reached
 from tests.unit.md.port_suite import (
     ARRAY,
@@ -122,12 +122,13 @@ async def test_force_cuts_clients_off_and_finishes_what_was_admitted(lab: Embedd
     held = asyncio.create_task(client.write(1024 * SECTOR, b"h" * BLOCK))
     assert bytes(await client.read(0, BLOCK))[1:2] in (b"\0", b"a")
     stop = asyncio.create_task(lab.driver.stop(ARRAY, force=True))
-    with pytest.raises(NbdError):
-        await asyncio.wait_for(held, PATIENCE_S)
-    assert not stop.done()
+    done, _ = await asyncio.wait([held, stop], timeout=0.1)
+    assert not done
     freeze.thaw()
     assert await asyncio.wait_for(stop, PATIENCE_S) is True
     await asyncio.wait_for(admitted, PATIENCE_S)
+    with pytest.raises(NbdDisconnectedError):
+        await asyncio.wait_for(held, PATIENCE_S)
     with pytest.raises(NbdError):
         await client.read(0, BLOCK)
     await client.close()

@@ -377,7 +377,6 @@ async def test_bytes_in_flight_are_bounded(path: Path) -> None:
         (OSError(errno.EIO, "leg"), errno.EIO),
         (OSError(errno.ENOSPC, "full"), errno.ENOSPC),
         (OSError(errno.EROFS, "ro"), errno.EPERM),
-        (OSError(errno.ESHUTDOWN, "stopping"), errno.ESHUTDOWN),
         (OSError(errno.ENXIO, "gone"), errno.EIO),
         (MdclusterError("the last member failed"), errno.EIO),
     ],
@@ -393,6 +392,17 @@ async def test_backend_errors_are_mapped_and_the_connection_lives(
             assert caught.value.errno == expected
         backend.failure = None
         assert len(await client.read(0, 512)) == 512
+
+
+@pytest.mark.parametrize("command", ["read", "write", "flush"])
+async def test_a_stopping_array_ends_the_connection_without_an_error_reply(
+    server: NbdServer, path: Path, backend: MemoryBackend, command: str
+) -> None:
+    arguments = {"read": (0, 512), "write": (0, bytes(512)), "flush": ()}[command]
+    async with await NbdClient.connect(path) as client:
+        backend.failure = OSError(errno.ESHUTDOWN, "stopping")
+        with pytest.raises(NbdDisconnectedError):
+            await getattr(client, command)(*arguments)
 
 
 async def test_a_short_read_of_the_backend_is_an_error(

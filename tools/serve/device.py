@@ -1,0 +1,35 @@
+"""The device that one qemu-nbd serves, pinned to the current activation of its array.
+
+An open block device needs no pin: md cannot stop while qemu-nbd has it open. An embedded array can,
+and qemu-nbd then reconnects and repeats its unanswered writes. Each activation binds a new socket,
+so qemu-nbd gets a descriptor of that socket's inode in place of its path. However long the process
+lives, it cannot reach a later activation.
+"""
+
+import os
+from urllib.parse import parse_qs, urlsplit
+
+
+class PinnedDevice:
+    """`device` is valid in a process that inherits `fds`."""
+
+    def __init__(self, device: str) -> None:
+        """device: a block device or an NBD URI. OSError if the array's socket is gone."""
+        self.device = device
+        self.fds: tuple[int, ...] = ()
+        self._socket = ""
+        if device.startswith("nbd+unix:"):
+            self._socket = parse_qs(urlsplit(device).query)["socket"][0]
+            self.fds = (os.open(self._socket, os.O_PATH),)
+            self.device = f"nbd+unix:///?socket=/proc/self/fd/{self.fds[0]}"
+
+    def is_current(self) -> bool:
+        """False once the pinned activation has ended, even if another has begun."""
+        try:
+            return all(os.path.samestat(os.fstat(fd), os.stat(self._socket)) for fd in self.fds)
+        except FileNotFoundError:
+            return False
+
+    def close(self) -> None:
+        for fd in self.fds:
+            os.close(fd)
