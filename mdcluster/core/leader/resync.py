@@ -12,6 +12,9 @@ Rules of this file:
   told never exceed it. Nothing is left out but what the bitmap says is clean.
 * Before md copies by a bitmap (it then ignores positions) the bits are set, durable: those of
   [complete, end) for a resync, those of other slots for dead lives and re-added members.
+* While a member may still be re-added, every recovery first merges all slots into the writer's,
+  even a full recovery. The recovered member may outlive all others, and a node that was stopped
+  when it was attached has not written its slot there (docs/adr/0021).
 * A slot is zeroed only once its bits are durable in the own slot, and before anything is
   copied: what a later writer finds dirty is then only what was not copied yet. In a resync,
   that may give way to a recovery which clears the own slot, only once what its bits say is
@@ -53,7 +56,13 @@ from mdcluster.core.model import (
     SyncKind,
     SyncLimits,
 )
-from mdcluster.core.rules.geometry import chunk_start, end_sectors, unequal_to_sectors, vacant_roles
+from mdcluster.core.rules.geometry import (
+    awaits_re_add,
+    chunk_start,
+    end_sectors,
+    unequal_to_sectors,
+    vacant_roles,
+)
 from mdcluster.core.waits import Cause, Wait
 
 TRIES_MAX = 8
@@ -297,6 +306,9 @@ class Pass:
             self._tries = 0
             if self._phase in (Phase.BITS, Phase.ZEROING, Phase.RUNNING, Phase.HALTED):
                 self._halt(0)  # what is copied, and where bits lie, has changed
+            elif self._phase is Phase.CLOSING and self._hands_on_bits:
+                self._holds.release_whole(self._complete)
+                self._halt(0)
 
     def on_gone(self, life: Life) -> None:
         """It is fenced, or has left in order: nobody waits for it any more."""
@@ -385,7 +397,7 @@ class Pass:
         elif lo < self._end and self.kind is SyncKind.RESYNC and not self._bits_set:
             self._bits_asked += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
-        elif self._by_bitmap:
+        elif self._by_bitmap or self._hands_on_bits:
             self._bits_asked += 1
             self._bits_set = True
             self._env.emit(MergeBits(self.array, self.serial, self._to_merge))
@@ -399,6 +411,11 @@ class Pass:
             return bool(self._dirty)
         members = [m for m in self._state.members if m.state is MemberState.RECOVERING]
         return all(m.by_bitmap for m in members)
+
+    @property
+    def _hands_on_bits(self) -> bool:
+        """Whether the recovering members need all slots' bits for the sake of an absent member."""
+        return self.kind is SyncKind.RECOVER and awaits_re_add(self._state)
 
     @property
     def _notes_writes(self) -> bool:
@@ -421,6 +438,9 @@ class Pass:
             self._set_bits()
             return
         self._bits_set = False
+        if self.kind is SyncKind.RECOVER and not self._by_bitmap:
+            self._start()  # the bits are for an absent member; this recovery copies everything
+            return
         self._place(event.next_dirty_sectors)
         if self.kind is SyncKind.RESYNC and self._complete < self._bits_from:
             self._start()

@@ -127,6 +127,12 @@ def vacant_roles(state: ArrayState) -> tuple[int, ...]:
     return tuple(role for role in range(state.raid_disks) if role not in held)
 
 
+def awaits_re_add(state: ArrayState) -> bool:
+    """Whether a faulty, split or removed member may return by the bitmaps."""
+    known = (*state.members, *state.removed)
+    return any(m.by_bitmap and m.state is MemberState.FAULTY for m in known)
+
+
 def chunk_start(state: ArrayState, position_sectors: int) -> int:
     """The position, this one or below it, where the chunk of the bitmap begins that lies there.
 

@@ -451,7 +451,9 @@ class EmbeddedArray:
         """Take over what stands in the own slot; until it is copied, reads are pinned."""
         found = await self._raw_slots(self.slot_offset_sectors)
         self.bitmap.load(union(map(bits_of, found)))
-        if any(map(has_head, found)):  # of the kernel's md, whose slot this was: ours has none
+        # A head is the kernel's, whose slot this was. Copies differ if a member was attached while
+        # the array was stopped here.
+        if any(map(has_head, found)) or len(set(found)) > 1:
             await self.bitmap.rewrite()
         self.pinned = self.pinned or self.bitmap.any_needed()
 
