@@ -3,7 +3,8 @@
 import pytest
 
 from mdcluster.core.local.holds import Holds
-from mdcluster.core.model import FailMember
+from mdcluster.core.local.replica import Replica
+from mdcluster.core.model import FailMember, RemoveMember
 from tests.sim.checkers import Checkers
 from tests.sim.cores import node_core
 from tests.sim.faults import SECOND_US
@@ -45,6 +46,29 @@ def member_fails_in_resync(run):
     fail()
 
 
+def member_removed_as_recovery_begins(run):
+    """A spare's first range moves, and the failed member goes, before blocked writes resume."""
+    world = run.world
+    world.workload.pause_us = 4_000
+    uuid = world.workload.arrays[0]
+    device = world.array(uuid).in_sync[-1].device
+    world.disk_of(device).slow_us = 20_000
+
+    def remove():
+        if world.array(uuid).sync is None:
+            world.after_us(5_000, remove)
+        else:
+            world.after_us(30_000, world.workload.wish, RemoveMember(uuid, device))
+
+    world.after_us(100_000, world.workload.wish, FailMember(uuid, device, "told to"))
+    remove()
+
+
+def hasten_only_with_faulty_member(self, state, others, hasten=Replica._hasten):
+    if any(member.state == "faulty" for member in getattr(state, "members", ())):
+        hasten(self, state, others)
+
+
 def faulty_on_a_live_host(self, reader, leg):
     arrays = (x for host in self.world.hosts if host.md_up for x in host.md.arrays.values())
     return any(one.faulty for array in arrays for one in array.legs if one.disk is leg.disk)
@@ -84,6 +108,18 @@ REVERTED = {
         ),
         "move holds at once",
         seeds=300,
+    ),
+    "removed_member_blocks_range_move": Planted(
+        ((Replica, "_hasten", hasten_only_with_faulty_member),),
+        mix_of(
+            member_removed_as_recovery_begins,
+            spares=1,
+            assume_clean=True,
+            trouble_us=SECOND_US,
+            quiet_us=4 * SECOND_US,
+            quirks=Quirks(serial_holds=True, jams=True),
+        ),
+        "holds writes of a failure",
     ),
 }
 

@@ -140,9 +140,20 @@ class Replica:
                 self.answer(sender, entry.key, msg.term, "", under_way=under_way.stamp)
 
     def _hasten(self, state: ArrayState | ClusterState, others: Others) -> None:
-        failed = _failed(state) if isinstance(state, ArrayState) else ()
-        if failed and others is not Others.BEHIND:
-            self._env.emit(Hasten(ArrayId(state.uuid), failed, free=others is Others.DONE))
+        """The state may no longer show the failure that md waits for: the member can have been
+        removed or re-added since, and the last good member is never failed."""
+        if not isinstance(state, ArrayState) or others is Others.BEHIND:
+            return
+        failed = (*_failed(state), *self._removed(state))
+        if failed or self.failures_pending(state.uuid):
+            self._env.emit(Hasten(state.uuid, failed, free=others is Others.DONE))
+
+    def _removed(self, new: ArrayState) -> list[DeviceId]:
+        """Devices that md may still have here, and that are not members of the new state."""
+        old = self.states.get(new.uuid)
+        attached = {m.device for m in old.members} if old is not None else set()
+        attached.update(self._passed.get(new.uuid, ()), self._held_by.get(new.uuid, ()))
+        return sorted(device for device in attached if new.member(device) is None)
 
     def _start(self, entry: Entry) -> None:
         if entry.key in self._leaving:
