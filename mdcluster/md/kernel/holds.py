@@ -209,7 +209,7 @@ class KernelHolds(KernelState):
         return self._waits > 0
 
     def free(self, failed: Iterable[DeviceId]) -> None:
-        """End a wait of md for writes that these members have refused, and no other one.
+        """End a wait of md for writes that only these, or last good members, have refused.
 
         `active` is all that takes no lock of md's. The writes count as done then, if any other
         member in sync has them: one that stays in use gets them first.
@@ -231,7 +231,8 @@ class KernelHolds(KernelState):
 
     def _is_free(self) -> bool:
         others = [m for m in self.members.values() if m.device not in self._may_go]
-        others = [m for m in others if not self._failed_on_every_copy(m)]
+        # `unblock` of a last good member may be queued behind the step that waits for its writes.
+        others = [m for m in others if not (self.is_last_good(m) or self._failed_on_every_copy(m))]
         return not self._refused_by(others) and self.thread_idle and not self.writes_in_flight
 
     def _failed_on_every_copy(self, member: Attached) -> bool:

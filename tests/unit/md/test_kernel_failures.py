@@ -707,6 +707,24 @@ def test_writes_of_the_last_copy_are_let_go_only_if_no_mirror_took_them(
         assert found._is_free() is free
 
 
+async def test_hasten_lets_go_what_the_last_copy_and_a_recovering_member_refused(
+    md, tmp_path, monkeypatch
+):
+    """`unblock` of the last copy is queued behind `fail`, which waits for a range move."""
+    monkeypatch.setattr(KernelMembers, "thread_idle", True)
+    found = md.running(tmp_path)
+    found.members[device(1)].good = False
+    md.member(0, "blocked,in_sync,write_error")
+    md.member(1, "blocked,write_error")
+    md.attribute("array_state", "write-pending")
+    with ThreadPoolExecutor(1) as others:
+        with found._keeping_others():
+            assert not found._is_free(), "the recovering member has not been failed yet"
+            hastened = others.submit(found.hasten, frozenset([device(1)]), free=True)
+            await until(lambda: found.dir.state == "active")
+        hastened.result(PATIENCE_S)
+
+
 def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
     found = md.running(tmp_path)
     mirror, last = found.members.values()
