@@ -4,6 +4,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 SEEDS  ?= 1000
+WALK_S ?= 1200
 JOBS   ?= $(shell nproc)
 PREFIX ?= /opt/mdcluster
 
@@ -14,7 +15,7 @@ HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test lint unit scenarios planted cluster sim bench plot fuzz tools clean
+.PHONY: help demo test lint unit scenarios planted cluster walk sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
 help: ## this list
@@ -25,7 +26,8 @@ demo: $(READY) ## three daemons, a RAID1, a resync taken over: watch it (under 4
 
 # Fewer than `make sim`, lest all of it takes more than 25 minutes on two cores.
 test: SEEDS := 600
-test: tools $(READY) lint scenarios sim planted unit cluster $(or $(VM),vm-smoke) ## everything (VM=vm: all of the vm tier)
+test: WALK_S := 60
+test: tools $(READY) lint scenarios sim planted unit cluster walk $(or $(VM),vm-smoke) ## everything (VM=vm: all of the vm tier)
 
 # Tests in as many processes as there are cores; those of several guests alone, for they need them all.
 SPREAD := -n $(JOBS) --dist worksteal
@@ -50,6 +52,9 @@ planted: $(READY) ## bugs put into the core on purpose: the simulator must catch
 
 cluster: $(READY) ## real daemons, real sockets, real files
 	$(BIN)/pytest -q $(SPREAD) tests/cluster
+
+walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daemons (WALK_SEED=n: again)
+	$(BIN)/python -m tests.walk --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
 
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))

@@ -1,0 +1,134 @@
+"""Requests to the control sockets. A change that takes long continues in the background."""
+
+import subprocess
+import sys
+import threading
+import time
+import uuid
+
+from mdcluster.control.arrays import ArrayDetail
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError, ProtocolError
+from mdcluster.control.shape import build
+from mdcluster.control.status import ClusterStatus, WhyData
+from mdcluster.control.verbs import ARGS, ArrayArgs, NoArgs, Verb
+from mdcluster.core.reasons import Code
+from tests.walk.nodes import LIMIT_S
+from tests.walk.report import Violation
+
+QUERY_S = 2.0
+RETRY_S = 10.0
+"""How long a change is sent again, with the same proposal ID, after its daemon was killed."""
+DONE, REFUSED, LOST = "done", "refused", "lost"
+
+
+class Command(threading.Thread):
+    """One change. `outcome` is '' until it has ended; `code` is that of a refusal."""
+
+    def __init__(self, admin, node, verb, args):
+        words = " ".join(f"{key}={value}" for key, value in args.items())
+        super().__init__(name=admin.brief(f"{node}: {verb} {words}"), daemon=True)
+        self.verb, self.args = verb, args
+        self.outcome = self.code = self.waiting = ""
+        self._admin, self._node = admin, node
+
+    def run(self):
+        admin = self._admin
+        args = ARGS[self.verb](proposal=str(uuid.uuid4()), **self.args)
+        try:
+            with Client(admin.nodes[self._node].socket, silence_s=LIMIT_S, patience_s=RETRY_S) as c:
+                outcome, text = DONE, c.call(self.verb, args, self._progress).text
+        except ControlError as error:
+            admin.judge(self.name, error)
+            outcome, text = REFUSED if isinstance(error, RefusedError) else LOST, str(error)
+            self.code = error.refusal.code
+        admin.report.count(f"{self.verb} {outcome}")
+        admin.report.log(
+            f"    {self._node}: {self.verb} -> {outcome} {self.code} {admin.brief(text)}"
+        )
+        self.outcome = outcome
+
+    def _progress(self, reply):
+        self.waiting = reply.text
+
+
+class Admin:
+    def __init__(self, nodes, report):
+        self.nodes, self.report = nodes, report
+        self._commands = []
+
+    @property
+    def pending(self):
+        self._commands = [command for command in self._commands if command.is_alive()]
+        return self._commands
+
+    def brief(self, text):
+        return text.replace(f"{self.nodes.images}/", "")
+
+    def judge(self, request, error):
+        """Any request may be refused or lost, but not because of a bug."""
+        bug = error.refusal.code in (Code.INTERNAL, Code.BAD_REQUEST)
+        if bug or isinstance(error, ProtocolError):
+            self.report.violation(f"{request}: {error}")
+
+    def change(self, node, verb, args, wait_s=LIMIT_S):
+        command = Command(self, node, verb, args)
+        self.report.log(command.name)
+        command.start()
+        self._commands.append(command)
+        command.join(wait_s)
+        return command
+
+    def dry_run(self, node, verb, args):
+        self.query(node, verb, ARGS[verb](proposal=str(uuid.uuid4()), **args), dry_run=True)
+
+    def query(self, node, verb, args, kind=None, dry_run=False):
+        """The answer; if there is none, the `ControlError`."""
+        end_s = time.monotonic() + QUERY_S
+
+        def give_up(reply):
+            if time.monotonic() > end_s:
+                raise ControlError(reply.text)
+
+        try:
+            with Client(self.nodes[node].socket, silence_s=QUERY_S, patience_s=0) as client:
+                data = client.call(verb, args, give_up, dry_run=dry_run).data
+            return build(kind, data, verb, strict=False) if kind else data
+        except ControlError as error:
+            self.judge(f"{node}: {verb} {args}", error)
+            return error
+
+    def status(self, node):
+        found = self.query(node, Verb.STATUS, NoArgs(), ClusterStatus)
+        return found if isinstance(found, ClusterStatus) else None
+
+    def waits(self):
+        """Everything that --why lists; None if there is no writer to ask."""
+        found = self.query(self.nodes.awake_voters[0], Verb.WHY, NoArgs(), WhyData)
+        return found.waiting if isinstance(found, WhyData) and found.writer else None
+
+    def lookup(self, array, newest=True):
+        """The array's detail, or else the reason code of the last voter that was asked."""
+        code = Code.NO_WRITER
+        for node in self.nodes.awake_voters:
+            found = self.query(node, Verb.DETAIL, ArrayArgs(array.name, newest), ArrayDetail)
+            if isinstance(found, ArrayDetail):
+                return found
+            code = found.refusal.code
+        return code
+
+    def detail(self, array, newest=True):
+        found = self.lookup(array, newest)
+        return found if isinstance(found, ArrayDetail) else None
+
+    def mdcadm(self, node, *words):
+        """A report of the real command, whatever its exit code."""
+        command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
+        command.append(f"--socket={self.nodes[node].socket}")
+        try:
+            ran = subprocess.run(command, capture_output=True, text=True, timeout=5, check=False)
+        except subprocess.TimeoutExpired:  # it waits for a frozen node
+            return
+        self.report.count("mdcadm reports")
+        if "Traceback" in ran.stderr:
+            raise Violation(f"{node}: mdcadm {' '.join(words)}: {ran.stderr}")

@@ -1,0 +1,125 @@
+"""An array of the walk: its cells, and its pool of images, which are read past the daemons."""
+
+import os
+import uuid
+
+from mdcluster.metadata.superblock import ROLE_MAX
+from tests.cluster.images import SECTOR_BYTES, superblock
+from tests.walk import model
+from tests.walk.model import BLOCK_BYTES, CELL_BYTES
+
+MIB = 1 << 20
+IMAGE_BYTES = 24 * MIB
+DATA_OFFSET_BYTES = 12 * MIB
+SIZES_BYTES = (8 * MIB, 9 * MIB, 11 * MIB)  # used of each member; the cells fit into the first
+CHUNK_BYTES = 64 * 1024
+_DEVICE_UUID_AT = 4096 + 168
+
+
+class Image:
+    def __init__(self, path):
+        self.path = path
+        self._away = path.parent.with_name(f"{path.name}.away")
+        self._file = path.open("r+b", buffering=0)
+        # The images differ beyond the first size, so a growth that is not resynced shows.
+        for size in SIZES_BYTES[:-1]:
+            os.pwrite(self._file.fileno(), path.name.encode(), DATA_OFFSET_BYTES + size + MIB // 2)
+
+    def __str__(self):
+        return str(self.path)
+
+    def close(self):
+        self._file.close()
+
+    def data(self, offset, length):
+        return os.pread(self._file.fileno(), length, DATA_OFFSET_BYTES + offset)
+
+    @property
+    def device(self):
+        return str(uuid.UUID(bytes=os.pread(self._file.fileno(), 16, _DEVICE_UUID_AT)))
+
+    def break_io(self):
+        """The driver fails all I/O to an image that has become shorter."""
+        self._file.truncate(IMAGE_BYTES - BLOCK_BYTES)
+
+    def unmap(self):
+        """Nodes that have it open continue; nobody can open it."""
+        self.path.rename(self._away)
+
+    def restore(self):
+        self._file.truncate(IMAGE_BYTES)
+        if self._away.exists():
+            self._away.rename(self.path)
+
+
+class Array:
+    def __init__(self, cluster, name, level, disks, rng):
+        self.name, self.level, self.disks = name, level, disks
+        self.images = [
+            Image(cluster.image(f"{name}.{number}", IMAGE_BYTES // MIB))
+            for number in range(max(disks + 2, 5))
+        ]
+        self.cells = model.spread(SIZES_BYTES[0] * (disks if level == 10 else 2) // 2, rng)
+        self.hot = self.cells  # writes go here, so that most bitmap chunks stay clean
+        self.quiet = False  # clients keep off
+        self.connections = 0
+        self.outage = None  # the image that is broken or unmapped
+        self.migrating = False  # a second owner was requested
+        self.splits = {}  # by name: when it was requested
+        self.snapshots = {}  # by UUID: the values of each cell when it was first seen
+        self.handover = None  # the last create, release or adopt
+        self.destructive = None  # the last of those, or erase
+
+    def close(self):
+        for image in self.images:
+            image.close()
+
+    def image_of(self, device):
+        return next((image for image in self.images if image.device == device), None)
+
+    def free_images(self, detail):
+        used = {member.uuid for member in detail.members}
+        return [i for i in self.images if i.device not in used and i is not self.outage]
+
+    def released_images(self):
+        """The active members, if the newest superblocks are those of a plain md array."""
+        found = []
+        for image in self.images:
+            if image is not self.outage and uuid.UUID(image.device).int:
+                found.append((image, superblock(image.path)))
+        newest = max((one for _, one in found), key=lambda one: (one.ctime, one.events))
+        return [
+            image
+            for image, one in found
+            if (one.set_uuid, one.events) == (newest.set_uuid, newest.events)
+            and one.role < ROLE_MAX
+            and not one.guarded
+        ]
+
+    def creation(self, images, size_bytes=SIZES_BYTES[0]):
+        """The arguments of `create`. With the same members in the same order, the data stay."""
+        return {
+            "name": self.name,
+            "level": self.level,
+            "raid_disks": len(images),
+            "devices": tuple(map(str, images)),
+            "chunk_sectors": CHUNK_BYTES // SECTOR_BYTES if self.level == 10 else None,
+            "size_sectors": size_bytes // SECTOR_BYTES,
+            "data_offset_sectors": DATA_OFFSET_BYTES // SECTOR_BYTES,
+            "run": True,
+        }
+
+    def row_of(self, chunk, role):
+        """Which chunk of that role's data holds this chunk of the array; None if none does."""
+        if self.level == 1:
+            return chunk
+        places = (2 * chunk, 2 * chunk + 1)  # two near copies
+        return next((place // self.disks for place in places if place % self.disks == role), None)
+
+    def values_on(self, image, role, cell):
+        found = set()
+        for offset in range(cell.offset, cell.offset + CELL_BYTES, BLOCK_BYTES):
+            chunk, inside = divmod(offset, CHUNK_BYTES)
+            if (row := self.row_of(chunk, role)) is not None:
+                found |= cell.values_in(image.data(row * CHUNK_BYTES + inside, BLOCK_BYTES))
+        return found

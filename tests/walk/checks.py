@@ -1,0 +1,101 @@
+"""Checks of the images and exports against the model and against what --detail claims."""
+
+import time
+
+from mdcluster.control.arrays import MemberWord
+from tests.cluster.images import SECTOR_BYTES
+from tests.walk.arrays import CHUNK_BYTES
+from tests.walk.model import CELL_BYTES, snapshot_problem
+from tests.walk.report import Violation
+
+
+def check_anytime(walk, array):
+    """What holds even during faults. A finding counts unless the array has changed meanwhile."""
+    before = walk.admin.detail(array)
+    if before is None:
+        return
+    problem = _members(array, before) or _owners(walk, array, before)
+    content = _snapshot_content(array, before.snapshot)
+    if content:
+        problem = problem or _snapshot(walk, array, before.snapshot, content)
+    if _version(walk.admin.detail(array)) != _version(before):
+        return
+    if problem:
+        raise Violation(f"{array.name}: {problem}")
+    walk.report.count("checks of members")
+    if content and before.snapshot.uuid not in array.snapshots:
+        array.snapshots[before.snapshot.uuid] = content
+        walk.report.count("snapshots checked")
+
+
+def _version(detail):
+    return detail and (detail.uuid, detail.events, detail.running, detail.snapshot)
+
+
+def _in_sync(array, detail):
+    members = (member for member in detail.members if member.state is MemberWord.IN_SYNC)
+    return [(array.image_of(member.uuid), member.role) for member in members]
+
+
+def _members(array, detail):
+    """A member that is called in sync has every acknowledged write."""
+    for image, role in _in_sync(array, detail):
+        if image is None:  # a commit precedes the superblock of a new member
+            continue
+        for cell in array.cells:
+            begun_s = time.monotonic()
+            if problem := cell.problem(array.values_on(image, role, cell), begun_s):
+                return f"{image.path.name} is called in sync, but {problem}"
+    return ""
+
+
+def _owners(walk, array, detail):
+    if not detail.exclusive:
+        return ""
+    serving = [
+        node
+        for node in walk.nodes.awake_voters
+        if walk.clients.run(walk.clients.sample(node, array.name, ())) is not None
+    ]
+    if len(serving) > 1 + array.migrating:
+        return f"it is exclusive, but {serving} serve it"
+    return ""
+
+
+def _snapshot_content(array, snapshot):
+    image = snapshot and snapshot.ready and array.image_of(snapshot.member)
+    return image and [array.values_on(image, 0, cell) for cell in array.cells]
+
+
+def _snapshot(walk, array, snapshot, content):
+    """It is one point in time, never changes, and is what its readers get."""
+    name = snapshot.name
+    if snapshot.uuid not in array.snapshots:
+        if problem := snapshot_problem(array.cells, content, array.splits[name]):
+            return f"snapshot {name} is not one point in time: {problem}"
+    elif content != array.snapshots[snapshot.uuid]:
+        return f"snapshot {name} has changed"
+    for node in set(snapshot.readers) & set(walk.nodes.awake):
+        read = walk.clients.run(walk.clients.sample(node, name, array.hot))
+        if read is not None:
+            walk.report.count("snapshot reads")
+            if read != [content[cell.number] for cell in array.hot]:
+                return f"{node} reads other data from snapshot {name} than its member holds"
+    return ""
+
+
+def unequal_chunks(array, detail):
+    """The chunks whose copies differ on the members in sync. No I/O or sync may be pending."""
+    undefined = {
+        offset // CHUNK_BYTES
+        for cell in array.cells
+        if cell.undefined
+        for offset in (cell.offset, cell.offset + CELL_BYTES - 1)
+    }
+    members, found = _in_sync(array, detail), []
+    for chunk in range(detail.array_sectors * SECTOR_BYTES // CHUNK_BYTES):
+        rows = ((image, array.row_of(chunk, role)) for image, role in members)
+        copies = {i.data(row * CHUNK_BYTES, CHUNK_BYTES) for i, row in rows if row is not None}
+        if len(copies) > 1 and chunk not in undefined:
+            found.append(chunk)
+    return found

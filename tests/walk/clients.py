@@ -1,0 +1,152 @@
+"""Applications: on each node, one NBD client per array, whose reads are checked by the model."""
+
+import asyncio
+import errno
+import random
+import threading
+import time
+import traceback
+
+from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError, NbdRequestError
+from tests.walk.model import CELL_BYTES
+from tests.walk.nodes import LIMIT_S
+
+PAUSE_S = 0.05
+SPECTATOR_LAG_S = 15.0
+"""Nobody waits for a spectator, so it may read a member that has failed this long ago."""
+REJECTED = (errno.EPERM, errno.ESHUTDOWN)
+"""The array is read-only or stopping. Unlike an I/O error, that must leave the copies equal."""
+
+
+class Clients:
+    """They run in a thread of their own from enter to exit."""
+
+    def __init__(self, nodes, arrays, report, seed):
+        self._nodes, self._arrays, self._report, self._seed = nodes, arrays, report, seed
+        self._burst = None
+        self._burst_end_s = 0.0
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+        self._tasks = []
+
+    def __enter__(self):
+        self._thread.start()
+        self.run(self._start())
+        return self
+
+    def __exit__(self, *_):
+        self.run(self._stop())
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+    def run(self, coroutine):
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
+
+    def burst(self, array, seconds):
+        """Keep writes to this array in flight for a moment, for a fault or a split to meet."""
+        self._burst, self._burst_end_s = array, time.monotonic() + seconds
+        time.sleep(2 * PAUSE_S)
+
+    def _bursting(self, array):
+        return array is self._burst and time.monotonic() < self._burst_end_s
+
+    async def _start(self):
+        self._tasks = [
+            asyncio.create_task(self._work(node, array))
+            for node in self._nodes.daemons
+            for array in self._arrays
+        ]
+
+    async def _stop(self):
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
+
+    async def _work(self, node, array):
+        rng = random.Random(f"{self._seed} {node} {array.name}")
+        try:
+            while True:
+                await asyncio.sleep(PAUSE_S)
+                if not array.quiet and (self._bursting(array) or rng.random() < 0.08):
+                    array.connections += 1
+                    await self._session(node, array, rng)
+                    array.connections -= 1
+        except Exception:  # noqa: BLE001 - a dead client must not go unnoticed
+            self._report.violation(
+                f"the client of {array.name} on {node}: {traceback.format_exc()}"
+            )
+
+    async def _session(self, node, array, rng):
+        try:
+            client = await NbdClient.connect(self._nodes.nbd(node, array.name))
+        except NbdConnectError:
+            return
+        try:
+            left = rng.randrange(2, 8)
+            while not array.quiet and ((burst := self._bursting(array)) or left > 0):
+                left -= 1
+                if not client.read_only and (burst or rng.random() < 0.5):
+                    await self._write(client, rng.choice(array.hot), rng.random())
+                else:
+                    cell = rng.choice(array.hot if rng.random() < 0.5 else array.cells)
+                    lag_s = SPECTATOR_LAG_S * (node in self._nodes.topology.spectators)
+                    await self._read(client, cell, f"{node} reads {array.name}", lag_s)
+                await asyncio.sleep(0.002 if burst else PAUSE_S)
+        except (NbdDisconnectedError, NbdRequestError):
+            self._report.count("I/O interrupted")
+        finally:
+            await client.abort()
+
+    async def _write(self, client, cell, dice=1.0):
+        if cell.busy:
+            return
+        cell.busy = True
+        write = cell.begin(zeros=dice < 0.2)
+        try:
+            if dice < 0.1:
+                await client.trim(cell.offset, CELL_BYTES)
+            elif dice < 0.2:
+                await client.write_zeroes(cell.offset, CELL_BYTES)
+            else:
+                await client.write(cell.offset, cell.content(write.value))
+            write.acknowledged_s = time.monotonic()
+            self._report.count("writes")
+        except NbdRequestError as error:
+            write.failed = error.errno not in REJECTED
+            raise
+        finally:
+            cell.busy = False
+
+    async def _read(self, client, cell, who, lag_s=0.0):
+        begun_s = time.monotonic()
+        found = cell.values_in(await client.read(cell.offset, CELL_BYTES))
+        self._report.count("reads")
+        if problem := cell.problem(found, begun_s - lag_s):
+            self._report.violation(f"{who}: {problem}")
+
+    async def verify(self, node, array):
+        """Read every cell on this node, and write one if it may. Raises NbdError, TimeoutError."""
+        client = await NbdClient.connect(self._nodes.nbd(node, array.name))
+        try:
+            async with asyncio.timeout(LIMIT_S):
+                for cell in array.cells:
+                    await self._read(client, cell, f"{node} reads {array.name} at rest")
+                if node in self._nodes.topology.voters:
+                    await self._write(client, array.hot[0])
+        finally:
+            await client.abort()
+
+    async def sample(self, node, export, cells):
+        """The values of these cells in an export; None if the node does not serve it."""
+        try:
+            client = await NbdClient.connect(self._nodes.nbd(node, export), timeout_s=1)
+        except NbdConnectError:
+            return None
+        try:
+            async with asyncio.timeout(1):
+                return [c.values_in(await client.read(c.offset, CELL_BYTES)) for c in cells]
+        except (NbdDisconnectedError, NbdRequestError, TimeoutError):
+            return None
+        finally:
+            await client.abort()

@@ -1,0 +1,60 @@
+"""Faults of nodes and disks, and their end."""
+
+import shutil
+
+from mdcluster.control.arrays import MemberWord
+
+KINDS = ("kill", "freeze", "kill", "terminate", "kill", "freeze", "kill all", "kill")
+
+
+def strike(walk, rng):
+    """A fault of a node, half of the time the writer. Each kind comes once in a few faults."""
+    nodes = walk.nodes
+    if not walk.faults:
+        walk.faults = rng.sample(KINDS, len(KINDS))
+    kind = walk.faults.pop()
+    node = walk.writer if rng.random() < 0.5 else rng.choice(nodes.awake)
+    if kind == "kill all":
+        for name in sorted(nodes.started):
+            nodes.kill(name)
+    else:
+        getattr(nodes, kind)(node)
+
+
+def revive(nodes, rng, everything=False):
+    for name in nodes.daemons:
+        if name in nodes.awake or not (everything or rng.random() < 0.3 or not nodes.awake_voters):
+            continue
+        if name in nodes.frozen and rng.random() < 0.3:
+            nodes.kill(name)
+        nodes.thaw(name)
+        if name not in nodes.started:
+            nodes.start(name)
+
+
+def reinstall(walk, rng):
+    """A voter loses its state directory. Two others must remain to admit it."""
+    nodes = walk.nodes
+    if len(nodes.topology.voters) > 2:
+        nodes.replaced = name = rng.choice(nodes.topology.voters)
+        nodes.kill(name)
+        walk.report.log(f"reinstall {name}")
+        shutil.rmtree(nodes[name].state_dir)
+        nodes.start(name)
+
+
+def begin_outage(array, detail, rng, report):
+    members = [m for m in detail.members if m.state in (MemberWord.IN_SYNC, MemberWord.RECOVERING)]
+    if len(members) > 1 and (image := array.image_of(rng.choice(members).uuid)):
+        harm = rng.choice((image.break_io, image.break_io, image.unmap))
+        report.log(f"disk outage: {harm.__name__} {image.path.name}")
+        report.count("disk outages")
+        array.outage = image
+        harm()
+
+
+def end_outage(array, report):
+    if array.outage:
+        report.log(f"disk returns: {array.outage.path.name}")
+        array.outage.restore()
+        array.outage = None

@@ -1,0 +1,91 @@
+"""The model of the data: the writes to each cell, and which of them a reader may find.
+
+A cell is 12 KiB of an array, so some cells span two raid10 chunks or bitmap chunks. It has at most
+one write in flight. A write that got no reply, or an error, may or may not have taken effect.
+"""
+
+import itertools
+import struct
+import time
+from dataclasses import dataclass
+
+BLOCK_BYTES = 4096
+CELL_BYTES = 3 * BLOCK_BYTES
+CELLS = 64
+ZEROS = 0
+GARBAGE = -1
+
+_values = itertools.count(1)
+
+
+@dataclass
+class Write:
+    value: int
+    begun_s: float
+    acknowledged_s: float | None = None
+    failed: bool = False  # with an I/O error: the copies may differ, as in md
+
+
+class Cell:
+    def __init__(self, number, offset):
+        self.number, self.offset = number, offset
+        self.writes = [Write(ZEROS, 0.0, 0.0)]
+        self.busy = False
+
+    def begin(self, zeros=False):
+        self.writes.append(Write(ZEROS if zeros else next(_values), time.monotonic()))
+        return self.writes[-1]
+
+    def content(self, value):
+        if value == ZEROS:
+            return bytes(CELL_BYTES)
+        return struct.pack("=Q", self.offset << 32 | value) * (CELL_BYTES // 8)
+
+    def values_in(self, data):
+        """The writes that the data come from: several if a write was torn."""
+        return {
+            word & 0xFFFFFFFF if word == 0 or word >> 32 == self.offset else GARBAGE
+            for word in set(memoryview(data).cast("Q"))
+        }
+
+    def since(self, moment_s):
+        """The last write that was acknowledged before that moment, and all later ones."""
+        found = []
+        for write in reversed(self.writes):
+            found.append(write)
+            if write.acknowledged_s is not None and write.acknowledged_s < max(moment_s, 1e-9):
+                break
+        return found
+
+    def problem(self, found, begun_s):
+        """Why a read that began at that moment must not find these values; '' if it may."""
+        allowed = {write.value for write in self.since(begun_s)}
+        if found <= allowed:
+            return ""
+        return f"cell {self.number} at {self.offset} holds {sorted(found)}, not {sorted(allowed)}"
+
+    @property
+    def undefined(self):
+        return any(write.failed for write in self.since(time.monotonic()))
+
+
+def spread(size_bytes, rng):
+    """Cells at random places all over an array."""
+    stride = size_bytes // CELLS // BLOCK_BYTES * BLOCK_BYTES
+    return [
+        Cell(number, number * stride + rng.randrange(0, stride - CELL_BYTES, BLOCK_BYTES))
+        for number in range(CELLS)
+    ]
+
+
+def snapshot_problem(cells, found, requested_s):
+    """Why `found`, the values of each cell, is not one point in time after `requested_s`."""
+    held = [
+        write.begun_s
+        for cell, values in zip(cells, found, strict=True)
+        for write in cell.writes
+        if write.value != ZEROS and write.value in values
+    ]
+    cut_s = max([requested_s, *held])
+    problems = (cell.problem(values, cut_s) for cell, values in zip(cells, found, strict=True))
+    return next(filter(None, problems), "")

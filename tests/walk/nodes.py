@@ -1,0 +1,146 @@
+"""The daemons of a walk: their topology, their faults and their logs."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+from typing import NamedTuple
+
+from mdcluster.witness.initialize import initialize
+from tests.cluster.harness import Cluster
+from tests.walk.report import Violation
+
+LIMIT_S = 120.0
+"""Longest wait for anything in a cluster without faults; it usually takes a few seconds."""
+SETTINGS = """
+[policy]
+auto_re_add = true
+re_add_delay_ms = 1500
+[resync]
+speed_max_kib = 8192
+window_max_kib = 1024
+"""
+"""Syncs that last long enough for commands and faults to meet them."""
+
+
+class Topology(NamedTuple):
+    voters: str
+    spectators: str = ""
+    witness: bool = False
+
+
+TOPOLOGIES = {
+    "three": Topology("abc", spectators="d"),
+    "witness": Topology("ab", spectators="c", witness=True),
+    "pair": Topology("ab"),
+}
+
+
+def _ports():
+    """Apart from those of the other tests, which could take the port of a killed daemon."""
+    for port in range(10_000 + os.getpid() % 900 * 10, 20_000):
+        with contextlib.suppress(OSError):
+            socket.create_server(("127.0.0.1", port)).close()
+            yield port
+
+
+def _listens(path):
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        return probe.connect_ex(str(path)) == 0
+
+
+class Nodes(Cluster):
+    def __init__(self, base, topology, report):
+        self.topology, self._report = topology, report
+        self._ports = _ports()
+        self.started = set()
+        self.frozen = set()
+        self.replaced = ""  # the voter that lost its state directory, until it is admitted
+        settings = SETTINGS
+        if topology.witness:
+            disk = base / "quorum"
+            with disk.open("xb") as file:
+                file.truncate(256 << 20)
+            initialize(str(disk))
+            settings += f"[quorum]\ndisk = '{disk}'\n"
+        count = len(topology.voters + topology.spectators)
+        super().__init__(base, count, settings=settings, default_timings=True)
+
+    def _daemon(self, name, port):
+        return super()._daemon(name, next(self._ports))
+
+    def _line(self, name):
+        line = super()._line(name)
+        return line.replace("\n", " spectator\n") if name in self.topology.spectators else line
+
+    def __exit__(self, *error):
+        super().__exit__(*error)
+        for name in sorted(self.started):
+            self._ended(name)
+
+    @property
+    def awake(self):
+        return sorted(self.started - self.frozen)
+
+    @property
+    def awake_voters(self):
+        return [name for name in self.awake if name in self.topology.voters]
+
+    @property
+    def listening(self):
+        """The awake nodes that have finished starting; all of them if none has."""
+        return [name for name in self.awake if _listens(self[name].socket)] or self.awake
+
+    def nbd(self, name, array):
+        return self[name].base / "run" / "nbd" / f"{array}.sock"
+
+    def start(self, name):
+        self._report.log(f"start {name}")
+        self[name].start()
+        self.started.add(name)
+
+    def kill(self, name):
+        self._fault("kill", name)
+        self[name].kill()
+        self._ended(name)
+
+    def terminate(self, name):
+        self._fault("terminate", name)
+        self.thaw(name)
+        code = self[name].stop(LIMIT_S)
+        self._ended(name)
+        if code not in (0, -signal.SIGTERM):  # the latter before it has installed its handler
+            raise Violation(f"{name} exited with {code} after SIGTERM")
+
+    def freeze(self, name):
+        self._fault("freeze", name)
+        self[name].freeze()
+        self.frozen.add(name)
+
+    def thaw(self, name):
+        if name in self.frozen:
+            self._report.log(f"thaw {name}")
+            self[name].thaw()
+            self.frozen.remove(name)
+
+    def check_alive(self):
+        for name in sorted(self.started):
+            if not self[name].alive:
+                raise Violation(f"{name} exited with {self[name].wait_end()}\n{self[name].log(5)}")
+
+    def _fault(self, kind, name):
+        self.check_alive()
+        self._report.log(f"{kind} {name}")
+        self._report.count(kind)
+
+    def _ended(self, name):
+        """Save its log, which the next start would drop."""
+        self.started.remove(name)
+        self.frozen.discard(name)
+        text = "".join(f"{json.dumps(line)}\n" for line in self[name].lines)
+        with (self.base / f"{name}.log").open("a") as file:
+            file.write(text)
+        if "Traceback" in text:
+            self._report.violation(f"a traceback in the log of {name}")

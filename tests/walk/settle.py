@@ -1,0 +1,157 @@
+"""The end of an epoch: the faults end, an administrator follows the manual, all must be well."""
+
+import time
+
+from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code
+from mdcluster.core.waits import Cause
+from mdcluster.md.nbd.protocol import NbdError
+from tests.walk import checks, faults
+from tests.walk.admin import REFUSED
+from tests.walk.moves import View, comeback
+from tests.walk.nodes import LIMIT_S
+from tests.walk.report import Violation
+
+POLL_S = 0.3
+TRY_AGAIN = (Code.BUSY, Code.NO_WRITER, Code.OUTCOME_UNKNOWN, Code.UNAVAILABLE)
+
+
+def until(walk, what, attempt):
+    end_s = time.monotonic() + LIMIT_S
+    while not (result := attempt()):
+        walk.check_running()
+        if time.monotonic() > end_s:
+            pending = [(command.name, command.waiting) for command in walk.admin.pending]
+            raise Violation(
+                f"not within {LIMIT_S:g} s: {what}; commands: {pending}; why: {walk.admin.waits()}"
+            )
+        time.sleep(POLL_S)
+    return result
+
+
+def has_leases(walk):
+    def ready(node):
+        status = walk.admin.status(node)
+        needs_none = node in walk.nodes.topology.spectators or node == walk.nodes.replaced
+        return status and status.writer and (needs_none or status.io_lease_ms_left)
+
+    return all(map(ready, walk.nodes.daemons))
+
+
+def settle(walk, rng):
+    walk.report.log("--- settle")
+    for array in walk.arrays:
+        faults.end_outage(array, walk.report)
+    faults.revive(walk.nodes, rng, everything=True)
+    until(walk, "every node has a lease", lambda: has_leases(walk))
+    until(walk, "every command ends", lambda: _nodes_mended(walk) and not walk.admin.pending)
+    # Compare first what the faults left: a full recovery would hide it.
+    for heal in (False, True)[: rng.choice((1, 2, 2))]:
+        until(walk, "the arrays come to rest", lambda heal=heal: _rested(walk, rng, heal))
+        for array in walk.arrays:
+            _verify(walk, array)
+    walk.report.count("settles")
+
+
+def _nodes_mended(walk):
+    """Take the actions that docs/TROUBLESHOOTING.md lists; True if none is needed."""
+    waits, nodes = walk.admin.waits(), walk.nodes
+    if waits is None:
+        return False
+    if nodes.replaced:
+        walk.issue(nodes.awake_voters[0], Verb.ADMIT, {"node": nodes.replaced})
+        return False
+    left = {wait.by[0] for wait in waits if wait.cause == Cause.LEFT}
+    for node in sorted(left):
+        nodes.terminate(node)
+        nodes.start(node)
+    return not left
+
+
+def _rested(walk, rng, heal):
+    if not (_nodes_mended(walk) and has_leases(walk)):
+        return False
+    mended = [_array_mended(walk, array, rng, heal) for array in walk.arrays]
+    return all(mended) and all(_at_rest(walk, array) for array in walk.arrays)
+
+
+def _array_mended(walk, array, rng, heal):
+    """Give the next command that the array needs; True if it needs none."""
+    node = rng.choice(walk.nodes.awake_voters)
+    detail = walk.admin.lookup(array)
+    if detail == Code.NOT_FOUND and array.handover:
+        walk.issue(*comeback(array, node)[1:], array=array)
+    if not isinstance(detail, ArrayDetail):
+        return False
+    view = View(walk.nodes, array, detail, rng)
+    move = _to_run(view, node) or (heal and _to_heal(view, node))
+    if not move:
+        return True
+    command = walk.issue(*move[1:], array=array)
+    if move.verb is Verb.READD and command.outcome == REFUSED and command.code not in TRY_AGAIN:
+        walk.issue(node, Verb.REMOVE, move.args, array=array)
+    return False
+
+
+def _to_run(view, node):
+    detail = view.detail
+    if not detail.running:
+        return view.move(1, Verb.ACTIVATE if detail.exclusive else Verb.ASSEMBLE, node)
+    if detail.paused_s or detail.readonly:
+        return view.move(1, Verb.RESUME if detail.paused_s else Verb.READWRITE, node)
+    return None
+
+
+def _to_heal(view, node):
+    """Towards full redundancy and a bitmap."""
+    detail, snapshot = view.detail, view.detail.snapshot
+    if snapshot and snapshot.readers:
+        return view.move(1, Verb.STOP, snapshot.readers[0], array=snapshot.name)
+    if snapshot:
+        return view.move(1, Verb.REJOIN, node, array=snapshot.name)
+    if view.faulty:
+        return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
+    if not view.whole and not (view.spares or view.members(MemberWord.RECOVERING)):
+        return view.move(1, Verb.ATTACH, node, device=view.rng.choice(view.free), force=True)
+    if not detail.bitmap and not detail.sync:
+        return view.move(1, Verb.GROW, node, bitmap="internal")
+    return None
+
+
+def _at_rest(walk, array):
+    """The detail of an array that runs with nothing left to do."""
+    detail = walk.admin.detail(array)
+    if not detail or not detail.running or detail.sync:
+        return None
+    if detail.bitmap and detail.bitmap.slots_dirty:
+        return None
+    return detail if walk.admin.waits() == () else None
+
+
+def _verify(walk, array):
+    array.quiet = True
+    until(walk, f"the I/O to {array.name} ends", lambda: not array.connections)
+    until(walk, f"{array.name} is usable and at rest", lambda: _verified(walk, array))
+    array.quiet = False
+    walk.report.count("mirror comparisons")
+
+
+def _verified(walk, array):
+    """False if it must be tried again: a slow machine can cause an election at any time."""
+    if not (detail := _at_rest(walk, array)):
+        return False
+    unequal = checks.unequal_chunks(array, detail)
+    if (again := _at_rest(walk, array)) is None or again.events != detail.events:
+        return False
+    if unequal:
+        raise Violation(f"{array.name} is called in sync, but its copies differ: chunks {unequal}")
+    checks.check_anytime(walk, array)
+    array.migrating &= len(detail.running) > 1
+    try:
+        for node in detail.running:
+            walk.clients.run(walk.clients.verify(node, array))
+    except (NbdError, TimeoutError) as error:
+        walk.report.log(f"{array.name} on {node}: {error!r}")
+        return False
+    return True
