@@ -62,6 +62,7 @@ from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.open import open_md
 from mdcluster.members import Members
+from mdcluster.members.ownership import Ownership
 from mdcluster.members.places import PLACES
 from mdcluster.mesh.hello import Hello
 from mdcluster.requests import Requests
@@ -74,6 +75,7 @@ from mdcluster.runtime.history import History
 from mdcluster.runtime.latency import TimedJournal
 from mdcluster.runtime.local import LocalArrays
 from mdcluster.runtime.loop import Runtime
+from mdcluster.runtime.ownership import OwnershipWatch
 from mdcluster.runtime.snapshots import LocalSnapshots, inherit_arrays
 from mdcluster.runtime.store import StartRecord, Store
 from mdcluster.runtime.view_cache import ViewCache
@@ -218,9 +220,9 @@ class Service:
         uuid, store, lease_before_ms = self._take_state(owned)
         watchdog = watchdog_of(settings.fence.watchdog, settings.timing)
         owned.callback(self._close_watchdog, watchdog)
-        gate = Gate()
+        gate, ownership = Gate(), Ownership()
         here_alone = partial(alone, settings.paths.lock_dir, uuid)
-        md = open_md(settings, gate.check, here_alone)
+        md = open_md(settings, gate.check, here_alone, ownership.before_write)
         driver, me = md.driver, Life(uuid, md.boot_id)
         if not driver.outlives_daemon:  # else the end of this process would prove nothing
             owned.callback(self._release, ProcessLock.hold(settings.paths.lock_dir, me))
@@ -244,6 +246,7 @@ class Service:
             places=settings.paths.state_dir / PLACES,
             alone=here_alone,
             in_use_by=driver.in_use_by,
+            ownership=ownership,
         )
         owned.push_async_callback(self._close_devices, driver, members)
         journal = TimedJournal(store, str(store.path))
@@ -264,6 +267,9 @@ class Service:
             runtime.broken,
             inherited=inherited,
             reserving=reserving,
+            ownership=OwnershipWatch(
+                ownership, driver, members.registry, settings.timing.probe_deadline_ms
+            ),
         )
         owned.push_async_callback(runtime.close)
         self._peers = peers = self._peers_of(runtime, node, store)

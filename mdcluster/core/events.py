@@ -307,6 +307,14 @@ class FenceStarted:
 
 
 @dataclass(frozen=True, slots=True)
+class ArrayAdopted:
+    """Another cluster has adopted a member that this array has not failed."""
+
+    array: ArrayId
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
 class Preempted:
     """A reservation locks this host out of a member: its I/O errors say nothing of members."""
 
@@ -377,5 +385,6 @@ Event = (
     | WitnessAccessed
     | PeerWaived
     | FenceStarted
+    | ArrayAdopted
     | Preempted
 )

@@ -7,6 +7,7 @@ from mdcluster.core import election, rounds, upgrade
 from mdcluster.core.env import TimerKey
 from mdcluster.core.events import (
     Applied,
+    ArrayAdopted,
     ArrayKept,
     ArrayLeft,
     Asked,
@@ -105,6 +106,7 @@ def event_handlers(node: "Node") -> dict[type, Callable[[Any], None]]:
         Prepared: node.responder.on_prepared,
         Probed: node.responder.on_probed,
         Applied: node.on_applied,
+        ArrayAdopted: node.departures.array_adopted,
         ArrayLeft: node.departures.array_left,
         ArrayKept: node.departures.array_kept,
         Held: node.on_held,

@@ -72,6 +72,7 @@ class IoSettings:
     late: LateWrites
     faults: Faults | None
     alone: Callable[[], bool]  # else other daemons of this host may have claimed the members
+    before_write: Callable[[str, Identity], None] | None = None  # refuses by raising OSError
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +205,7 @@ class MemberIo:
         durable: bool,
         check: Callable[[], None] | None,
     ) -> None:
+        self._check_owner()
         if check is not None:
             check()
         self._before(Direction.WRITE, purpose, offset_sectors, len(data))
@@ -216,6 +218,7 @@ class MemberIo:
         return self._queue.submit(request)
 
     def _punch(self, offset_sectors: int, length_bytes: int) -> None:
+        self._check_owner()
         self._before(Direction.WRITE, Purpose.DATA, offset_sectors, length_bytes)
         offset_bytes = offset_sectors * SECTOR_BYTES
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
@@ -278,6 +281,10 @@ class MemberIo:
             self._visit(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
         if self.identity[0]:  # an image file
             _check_whole(self._fd, self.size_bytes, self.path)
+
+    def _check_owner(self) -> None:
+        if self._settings.before_write is not None:
+            self._settings.before_write(self.path, self.identity)
 
     def _close_if_idle(self) -> None:
         if self._closing and not self._queue.outstanding and self._fd >= 0:

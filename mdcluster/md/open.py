@@ -7,7 +7,7 @@ from pathlib import Path
 
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
-from mdcluster.md.driver import DriverError, GateCheck, MdDriver
+from mdcluster.md.driver import DriverError, GateCheck, Identity, MdDriver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
 
@@ -24,11 +24,14 @@ class Md:
 
 
 def open_md(
-    settings: Settings, gate_check: GateCheck, alone: Callable[[], bool] = lambda: True
+    settings: Settings,
+    gate_check: GateCheck,
+    alone: Callable[[], bool] = lambda: True,
+    before_write: Callable[[str, Identity], None] | None = None,
 ) -> Md:
     """The driver that the settings ask for; nothing is assembled, or taken over, yet.
 
-    alone: whether no other daemon runs on this host.
+    alone: whether no other daemon runs on this host. before_write: for the embedded driver.
 
     Arrays of the embedded driver live and die with this process, so each process is a life of
     its own. Those of the kernel live until it is booted again, and so does the life.
@@ -37,20 +40,19 @@ def open_md(
         ConfigError: a directory cannot be made.
         DriverError: this host cannot have that driver.
     """
-    return _OPENERS[settings.driver.kind](settings, gate_check, alone)
-
-
-def _open_embedded(settings: Settings, gate_check: GateCheck, alone: Callable[[], bool]) -> Md:
+    if settings.driver.kind == "kernel":
+        return _open_kernel(settings, gate_check)
     driver = EmbeddedDriver(
         _private(settings.paths.nbd_dir, "nbd_dir"),
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
         alone=alone,
+        before_write=before_write,
     )
     return Md(driver, str(uuid.uuid4()))
 
 
-def _open_kernel(settings: Settings, gate_check: GateCheck, alone: Callable[[], bool]) -> Md:
+def _open_kernel(settings: Settings, gate_check: GateCheck) -> Md:
     driver = KernelDriver(
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
@@ -58,12 +60,6 @@ def _open_kernel(settings: Settings, gate_check: GateCheck, alone: Callable[[], 
         notes_dir=settings.paths.run_dir,
     )
     return Md(driver, kernel_boot_id())
-
-
-_OPENERS: dict[str, Callable[[Settings, GateCheck, Callable[[], bool]], Md]] = {
-    "embedded": _open_embedded,
-    "kernel": _open_kernel,
-}
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:

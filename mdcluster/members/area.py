@@ -30,6 +30,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.members.errors import (
+    AdoptedError,
     MembersError,
     NewerFoundError,
     OldCopyError,
@@ -191,9 +192,11 @@ def _settle(
     state, term = writing.state, writing.entry.stamp.term
     cluster = uuid_of(writing.cluster.uuid, "cluster")
     header = standing.header
-    _refuse_old_copy(path, member, standing.superblock, writing)
     if header is not None and header.cluster_uuid != cluster:
+        if not standing.has_nonce:
+            raise AdoptedError(f"{path} belongs to another cluster ({header.cluster_uuid})")
         header = None
+    _refuse_old_copy(path, member, standing.superblock, writing)
     if header is not None and header.area != area_layout(state):
         raise MembersError(f"{path}: its cluster area {header.area} does not match the array's")
     if header is None:

@@ -11,6 +11,10 @@ class WrongDeviceError(MembersError):
     """What stands at a path is not the device that is meant; nothing was written."""
 
 
+class AdoptedError(MembersError):
+    """Another cluster owns the member now; nothing was written."""
+
+
 class NewerFoundError(MembersError):
     """A member shows a newer commit of this cluster than the one to be written: stop writing."""
 

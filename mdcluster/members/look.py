@@ -47,6 +47,7 @@ class Look:
     stands before the nonce has changed since that was written. in_md: of a device that is, or was,
     a member of an md array that cannot be read further: what that is. foreign: another use that it
     seems to have ('' if none). block_bytes: the least that can be written at once.
+    other_cluster: its owner, if that is a cluster other than the one whose registry has read it.
     """
 
     path: str
@@ -61,6 +62,7 @@ class Look:
     problem: str = ""
     everywhere: str = ""
     block_bytes: int = 512
+    other_cluster: str = ""
     device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -81,6 +83,11 @@ class Look:
         if self.nonce is None or self.used_since:
             return None
         return DeviceId(str(self.nonce.device)) if self.in_md in ("", _DAMAGED) else None
+
+    @property
+    def is_claimed(self) -> bool:
+        """Whether a cluster has marked it for a takeover, and has not written its superblock."""
+        return self.nonce is not None and not self.used_since
 
     @property
     def plain(self) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from mdcluster.blockdev import duplicate_advice
 from mdcluster.core.model import (
@@ -46,9 +47,10 @@ from mdcluster.members.area import (
 )
 from mdcluster.members.disks import name_everywhere
 from mdcluster.members.erasing import erase
-from mdcluster.members.errors import MembersError, NewerFoundError
+from mdcluster.members.errors import AdoptedError, MembersError, NewerFoundError
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.members.nonces import Marked, mark, objection, unmark
+from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
 from mdcluster.members.projection import uuid_of
 from mdcluster.members.registry import Registry
 from mdcluster.members.slots import zero_slot
@@ -58,6 +60,7 @@ from mdcluster.workers import AccessLateError, Workers
 MARKED_OPS_MAX = 64
 ONE_NAME = "use a path that is the same on all nodes, see /dev/disk/by-id"
 Written = tuple[tuple[DeviceId, ...], tuple[tuple[DeviceId, str], ...]]
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +93,7 @@ class Members:
         places: Path | None = None,
         alone: Callable[[], bool] = lambda: True,
         in_use_by: Callable[[ArrayId], Mapping[DeviceId, Identity]] | None = None,
+        ownership: Ownership | None = None,
     ) -> None:
         self._me = me
         self._gate = gate
@@ -100,6 +104,9 @@ class Members:
         self._in_use_by = in_use_by or (lambda _: in_use())
         self._alone = alone
         self.registry = Registry(patterns, self.workers, timing.probe_deadline_ms, in_use, places)
+        self.registry.annotate = self._annotate
+        self._ownership = ownership or Ownership()
+        self._ownership.cluster_uuid = self._cluster_uuid
         self._memos: dict[DeviceId, Memo] = {}
         self._marked: dict[int, list[Marked]] = {}
         self._marking: set[Identity | None] = set()
@@ -111,6 +118,22 @@ class Members:
         if entry is not None and isinstance(entry.state, ClusterState):
             return entry.state
         raise MembersError("the cluster has not been bootstrapped yet; start all voters")
+
+    def _annotate(self, seen: Look) -> Look:
+        owner = other_cluster(seen, self._cluster_uuid())
+        return replace(seen, other_cluster=owner) if owner else seen
+
+    def _if_ours(self, path: str, write: Callable[[], T]) -> T:
+        """Blocking. Every write to a device that is already a member goes through here."""
+        self._ownership.check(path)
+        return write()
+
+    async def _refuse_adopted(self, paths: Iterable[str]) -> None:
+        deadline_ms, check = self._timing.probe_deadline_ms, self._ownership.check
+        calls = (self.workers.run(path, deadline_ms, partial(check, path)) for path in paths)
+        for answer in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(answer, BaseException) and not isinstance(answer, AccessLateError):
+                raise answer
 
     def arrays(self) -> tuple[ArrayState, ...]:
         """The arrays of the cluster, as this node knows them."""
@@ -125,13 +148,19 @@ class Members:
         raise MembersError(f"array {array} is not known on this node")
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
-        """For the driver's assemble: all members but the faulty that are to be found here."""
+        """For the driver's assemble: all members but the faulty that are to be found here.
+
+        AdoptedError if another cluster owns one that md has not opened yet.
+        """
         for member in state.writable:
             self._let_go(state.uuid, member.device)  # committed by another writer, meanwhile
         wanted = [member.device for member in state.writable]
         if not all(map(self.registry.path_of, wanted)):
             await self.registry.scan(only=wanted)
-        return {device: path for device in wanted if (path := self.registry.path_of(device))}
+        paths = {device: path for device in wanted if (path := self.registry.path_of(device))}
+        opened = self._in_use_by(state.uuid)
+        await self._refuse_adopted(path for device, path in paths.items() if device not in opened)
+        return paths
 
     @property
     def paths(self) -> dict[DeviceId, str]:
@@ -163,7 +192,8 @@ class Members:
     async def write_superblocks(self, entry: Entry, projected: Stamp = ZERO) -> Written:
         """Own ring record, then superblock, on all members but the faulty: written, failed.
 
-        A member in sync that shows nothing as new as `projected` is an old copy, and fails.
+        A member in sync that shows nothing as new as `projected` is an old copy, and fails. One
+        that another cluster has adopted fails with Code.CONFLICT.
 
         Both are empty if the gate is shut: nothing may be said of any member then. MembersError
         if this node must not or cannot write whatever the member.
@@ -196,13 +226,16 @@ class Members:
             path = await self.registry.find(device)
             if writing.state.released:
                 call = partial(release_member, path, member, writing, check)
-                await self.workers.run(path, deadline_ms, call)
+                await self.workers.run(path, deadline_ms, partial(self._if_ours, path, call))
             else:
                 held = self._held(writing.state.uuid, device) is not None
                 write = partial(write_member, path, member, writing, memo, check, held=held)
-                self._memos[device] = await self.workers.run(path, deadline_ms, write)
+                checked = partial(self._if_ours, path, write)
+                self._memos[device] = await self.workers.run(path, deadline_ms, checked)
         except (GateShutError, NewerFoundError):
             raise
+        except AdoptedError as error:
+            return Reason(Code.CONFLICT, str(error))
         except AccessLateError as error:
             return str(error)
         except MdclusterError as error:
@@ -421,7 +454,7 @@ class Members:
         header = seen.header
         ours = any(state.uuid == array for state in known)
         ours |= header is not None and str(header.cluster_uuid) == self._cluster_uuid()
-        if ours or force:
+        if force or (ours and not seen.other_cluster):
             return ""
         owner = f"cluster {header.cluster_name}" if header is not None else "an unknown cluster"
         return Reason(
@@ -445,6 +478,8 @@ class Members:
                 self.registry.hint(claim.device, claim.path)
         hints = [claim.path for claim in claims if claim.path]
         looks = await self.registry.scan(hints, only=[claim.device for claim in claims])
+        if adopted := _all_missing_if_adopted(claims, looks):
+            return Proved("", (), adopted)
         found: list[tuple[DeviceId, Stamp]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
@@ -567,7 +602,8 @@ class Members:
         except MembersError as error:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
-        return await self._say(path, self._timing.write_deadline_ms, call)
+        checked = partial(self._if_ours, path, call)
+        return await self._say(path, self._timing.write_deadline_ms, checked)
 
     # --- ProbeMember ------------------------------------------------------------------------
 
@@ -576,10 +612,26 @@ class Members:
         try:
             path = await self.registry.find(device)
             ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
-            call = partial(probe_member, path, *ids)
+            call = partial(self._if_ours, path, partial(probe_member, path, *ids))
             return await self.workers.run(path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
+
+
+def _all_missing_if_adopted(
+    claims: Sequence[Claim], looks: Sequence[Look]
+) -> tuple[tuple[DeviceId, str], ...]:
+    """The array lives on in the cluster that has adopted a member, so the others are outdated.
+
+    If only that member were missing, the array would start degraded and serve old data.
+    """
+    wanted = [claim.device for claim in claims if not claim.nonce]
+    ours = {one.device for one in looks if not one.other_cluster}
+    adopted = next((x for x in looks if x.device in wanted and x.device not in ours), None)
+    if adopted is None:
+        return ()
+    why = str(adopted_reason(adopted.path, adopted.other_cluster))
+    return tuple((one, why if one == adopted.device else "it is outdated") for one in wanted)
 
 
 def _try_hold(path: str) -> None:

@@ -22,6 +22,7 @@ from mdcluster.members.nonceblock import (
     encode_nonce,
     new_value,
 )
+from mdcluster.members.ownership import adopted_reason
 from mdcluster.members.projection import uuid_of
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.superblock import (
@@ -35,6 +36,7 @@ from mdcluster.metadata.superblock import (
 )
 
 _IF_UNWANTED: Final = "that array is stopped; to destroy it, --zero-superblock its members first"
+_IF_ADOPTED: Final = "leave it to that cluster, and --remove it from array {} here"
 
 Check = Callable[[], None]
 
@@ -74,6 +76,9 @@ def objection(
         names[seen.identity] = member.path
         if state is not None and (state.member(member.device) or state.former(member.device)):
             problem = _too_small(member, seen) or _exchanged(array, member, seen)
+            if seen.other_cluster:
+                hint = _IF_ADOPTED.format(state.name)
+                problem = adopted_reason(member.path, seen.other_cluster, hint)
         else:
             problem = _too_small(member, seen) or _taken(member, seen, state, known)
             doubts.append(_doubt(array, member, seen, state))
@@ -112,6 +117,8 @@ def _taken(
         present = other.member(device) if device is not None else None
         if present is None:
             continue
+        if seen.other_cluster:
+            return adopted_reason(member.path, seen.other_cluster, _IF_ADOPTED.format(other.name))
         if other.snapshot is not None and other.is_split(present.device):
             return erase_problem(present.device, member.path, (other,))
         if other is state:
@@ -130,6 +137,8 @@ def _taken(
 
 def _doubt(array: ArrayId, member: NewMember, seen: Look, state: ArrayState | None) -> str:
     """What would be lost if it were overwritten ('' if nothing is known to be)."""
+    if seen.other_cluster and seen.array == array:
+        return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
         if not _went_on(seen, state):
             return ""  # it was removed from this array and comes back as a new member

@@ -30,6 +30,7 @@ class Owned:
     array_name: str
     cluster: str
     cluster_uuid: str
+    other_cluster: str = ""  # as in Look
 
 
 LOOKS_AT_ONCE = 16
@@ -67,6 +68,8 @@ class Registry:
         self._scanned_at_ms: float | None = None
         self.after_look: Callable[[Look], Awaitable[Look | None]] | None = None
         """May amend a look, or return None to have the device read again."""
+        self.annotate: Callable[[Look], Look] = lambda seen: seen
+        """Adds to each look what only the cluster's state can tell."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[Look, ...]] = (0, ())
         self._skipped: dict[DeviceId, Identity] = {}  # by the last scan
@@ -162,7 +165,7 @@ class Registry:
         async with self._looking:
             try:
                 read = partial(look, path, probe=probe)
-                return await self._workers.run(path, self._deadline_ms, read)
+                return self.annotate(await self._workers.run(path, self._deadline_ms, read))
             except AccessLateError as error:
                 return Look(path, problem=str(error))
 
@@ -273,6 +276,7 @@ def _owned(seen: Look) -> Owned | None:
         superblock.set_name,
         header.cluster_name,
         str(header.cluster_uuid),
+        seen.other_cluster,
     )
 
 

@@ -66,6 +66,7 @@ from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.statecheck import bitmap_problem
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
+from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.layout import (
     component_sectors,
 )
@@ -267,7 +268,9 @@ def attach(args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish
     former = None
     if seen.device is not None and seen.array == state.uuid:
         former = state.former(seen.device)
-    if former is None or seen.plain or seen.stamp is None or seen.stamp < former.left_at:
+    if seen.plain or seen.other_cluster:
+        former = None
+    if former is None or seen.stamp is None or seen.stamp < former.left_at:
         return add(args, arrays, looks)
     again = ReAddMember(state.uuid, former.device, seen.path)
     others = [other for other in arrays if other is not state]
@@ -441,6 +444,9 @@ def erase(
     state = next((state for state in arrays if state.member(device) is not None), None)
     if state is None:
         return (erased,)
+    if seen.other_cluster:
+        hint = f"to overwrite it anyway, --remove it from {state.name} or --forget the array first"
+        raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
         raise RequestError(erase_problem(device, seen.path, arrays))
     _refuse_copy(seen, device, looks, places)

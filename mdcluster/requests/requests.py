@@ -40,6 +40,7 @@ from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.look import Look
+from mdcluster.members.ownership import adopted_reason
 from mdcluster.requests import build, snapshots
 from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
@@ -103,6 +104,7 @@ class Requests:
     async def _of_arrays_and_nodes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:  # noqa: PLR0912
         if isinstance(args, CreateArgs):
             looks = await self._devices.look(build.devices_named(args))
+            self._refuse_shared_history(looks.values())
             made = create_over(args, looks, states_of(self._view()), self._now_s())
             return owned_here(made, self._view()) if args.exclusive else made
         if isinstance(args, ActivateArgs | ExclusiveArgs):
@@ -110,6 +112,7 @@ class Requests:
         if isinstance(args, AdoptArgs):
             return (await self._adopt(args),)
         if isinstance(args, ReleaseArgs):
+            await self._refuse_adopted(find_array(states_of(self._view()), args.array))
             return (build.release(args, states_of(self._view())),)
         if isinstance(args, AssembleArgs):
             looks = await self._devices.look(build.devices_named(args))
@@ -146,6 +149,23 @@ class Requests:
             return build.transfer(args, names, there)
         return build.admit(args, view.cluster, names, there)
 
+    def _refuse_shared_history(self, looks: Iterable[Look]) -> None:
+        """`--create --run` in a boot script must not destroy an array that has changed clusters."""
+        view = self._view()
+        known = {s.uuid for s in states_of(view)} | {gone.array for gone in view.cluster.gone}
+        for seen in looks:
+            if seen.other_cluster and seen.array in known:
+                cause = f"{seen.path} belongs to another {seen.other_cluster}"
+                hint = "only if that cluster no longer exists, run --zero-superblock --force on it"
+                raise RequestError(Reason(Code.CONFLICT, cause, hint))
+
+    async def _refuse_adopted(self, state: ArrayState) -> None:
+        present = await self._devices.present()
+        paths = [present[m.device] for m in state.writable if m.device in present]
+        for seen in (await self._devices.look(paths)).values():
+            if seen.other_cluster:
+                raise RequestError(adopted_reason(seen.path, seen.other_cluster))
+
     async def _refuse_copies(self, listed: Collection[Look]) -> None:
         """Members are found by UUID, so listing a snapshot would start the original."""
         present = await self._devices.present() if listed else {}
@@ -169,6 +189,10 @@ class Requests:
         for seen in looks:
             if seen.array in arrays:
                 name = arrays[seen.array]
+                if seen.other_cluster:
+                    cause = f"{seen.path} belongs to another {seen.other_cluster}"
+                    hint = f"this cluster has its own array {name}: --stop and --forget that first"
+                    raise RequestError(Reason(Code.CONFLICT, cause, hint))
                 raise RequestError(
                     Reason(
                         Code.CONFLICT,

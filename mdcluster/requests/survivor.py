@@ -12,6 +12,7 @@ from mdcluster.core.quorum.waiver import sole_peer
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import MdclusterError
+from mdcluster.members.ownership import adopted_reason
 from mdcluster.members.registry import Registry
 from mdcluster.members.survivor import mark, shows_newer
 from mdcluster.requests.errors import RequestError
@@ -59,9 +60,15 @@ class Survivor:
 
     async def _find(self) -> dict[str, DeviceId]:
         """Every member of this cluster in sight, also of arrays that this node does not know."""
+        looks = await self._registry.scan()
+        for seen in looks:
+            if seen.other_cluster and seen.device in self._in_sync and not self._force:
+                why = adopted_reason(seen.path, seen.other_cluster)
+                hint = "use that cluster; --force continues with the other arrays only"
+                raise RequestError(Reason(Code.NEEDS_FORCE, why.cause, hint))
         paths = {
             seen.path: seen.device
-            for seen in await self._registry.scan()
+            for seen in looks
             if seen.device and seen.header
             if str(seen.header.cluster_uuid) == self._view.cluster.uuid
         }

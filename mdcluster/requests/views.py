@@ -249,7 +249,7 @@ def why(
     members seen here. strangers: what md runs here as an array of the cluster, unknown to it.
     refused: links of nodes that do not let this one in, or it them.
     """
-    found = (*waiting(view), *_unknown(view, owned))
+    found = (*waiting(view), *_unknown(view, owned), *_adopted(view, owned))
     for link in refused:
         assert link.refusal is not None
         text, since_ms = (
@@ -266,6 +266,21 @@ def why(
         cause, ends = Cause.STATE_DIRECTORY.value, WRITABLE
         found = (*found, Waiting(view.name, persist_problem, 0, cause, (view.name,), ends))
     return WhyData(found, view.name, _writer(view))
+
+
+def _adopted(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
+    """Members of this cluster's arrays that another cluster owns now."""
+    taken = {one.device: one.other_cluster for one in owned if one.other_cluster}
+    for state in states_of(view) if taken else ():
+        for member in (m for m in state.members if m.device in taken):
+            text = f"{member.device} belongs to {taken[member.device]}, which has adopted it"
+            if member in state.writable:
+                text += "; the copy in this cluster is outdated"
+                ends = "you --stop and --forget the array here, and use the other cluster"
+            else:
+                text += "; each cluster may have writes that the other lacks"
+                ends = "you --remove the member, or --stop and --forget the array here"
+            yield Waiting(state.name, text, 0, Cause.MEMBER.value, (member.device,), ends)
 
 
 def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:

@@ -49,6 +49,7 @@ from mdcluster.core.effects import (
 )
 from mdcluster.core.events import (
     Applied,
+    ArrayAdopted,
     ArrayKept,
     ArrayLeft,
     BitsSet,
@@ -67,9 +68,12 @@ from mdcluster.core.events import (
     SyncStopped,
 )
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
+from mdcluster.core.reasons import Code, reason_of
 from mdcluster.md.driver import ArrayStatus, HungError, MdDriver
 from mdcluster.members import Members
+from mdcluster.members.errors import AdoptedError
 from mdcluster.members.slots import slot_offset_sectors
+from mdcluster.runtime.ownership import OwnershipWatch
 from mdcluster.runtime.ports import Applier, Fencing
 from mdcluster.runtime.queues import Queues, Work
 from mdcluster.runtime.reserving import Reserving
@@ -103,6 +107,7 @@ class Executor:
         *,
         inherited: Iterable[ArrayId] = (),
         reserving: Reserving | None = None,
+        ownership: OwnershipWatch | None = None,
     ) -> None:
         """inherited: arrays that the driver took over from an earlier process."""
         self._driver = driver
@@ -112,7 +117,13 @@ class Executor:
         self._feed = feed
         self._queues = Queues(broken)
         self._arrays = StandingArrays(driver, applier, self._queues.put)
-        for array in inherited:
+        self._ownership = ownership
+        self._unchecked = set(inherited)  # another cluster may have adopted them meanwhile
+        self._adopted: set[ArrayId] = set()  # their writes stay suspended until they have stopped
+        if ownership is not None:
+            ownership.on_adopted = self._on_adopted
+            self._queues.put(("ownership",), ownership.poll)
+        for array in self._unchecked:
             self._arrays.inherit(array)
         self._not_started: dict[ArrayId, str] = {}  # why the last StartSync failed
         self._stops: dict[ArrayId, int] = {}  # StopSyncs so far: a LimitSync before one is void
@@ -121,6 +132,8 @@ class Executor:
         driver.listen(self)
 
     async def close(self) -> None:
+        if self._ownership is not None:
+            self._ownership.on_adopted = lambda _array, _why: None
         self._arrays.close()
         await self._queues.close()
 
@@ -145,6 +158,16 @@ class Executor:
         if path:
             self._feed(Preempted(path))
         return bool(path)
+
+    async def _check_ownership(self, array: ArrayId) -> None:
+        if self._ownership is not None:
+            await self._ownership.check(array)
+
+    def _on_adopted(self, array: ArrayId, why: str) -> None:
+        if self._runs(array) and array not in self._adopted:
+            self._adopted.add(array)
+            self._queue_hold_whole(array)
+        self._feed(ArrayAdopted(array, why))
 
     def start(self, effect: Effect) -> None:
         """Begin, or queue, one effect. `QueueFullError` if too much waits."""
@@ -261,10 +284,19 @@ class Executor:
 
     async def _apply(self, effect: Apply) -> None:
         entry, problem = effect.entry, ""
+        array = ArrayId(entry.key)
+        if array in self._unchecked:
+            await self._check_ownership(array)
+            self._unchecked.discard(array)
         try:
+            if not self._runs(array):
+                self._adopted.discard(array)
             await self._arrays.apply(entry)
             if self._reserving and isinstance(entry.state, ArrayState):
                 self._reserving.applied(entry.state)
+        except AdoptedError as error:
+            problem = text_of(error)
+            self._on_adopted(array, problem)
         except FORESEEN as error:
             problem = text_of(error)
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
@@ -329,6 +361,8 @@ class Executor:
     async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:
         entry = effect.entry
         written, failed = await self._members.write_superblocks(entry, effect.projected)
+        if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
+            self._on_adopted(ArrayId(entry.key), adopted[0])
         if failed and await self._is_preempted():
             written, failed = (), ()
         state = entry.state
@@ -393,13 +427,25 @@ class Executor:
         """At once: not behind anything that is under way in an array."""
         self._arrays.holding_all = effect.on
         for array in self._driver.arrays():
-            self._queues.put((array, "all"), partial(self._hold_whole, array))
+            if effect.on or self._ownership is None:
+                self._queue_hold_whole(array)
+            else:
+                self._queues.put((array, "resume"), partial(self._resume_writes, array))
+
+    async def _resume_writes(self, array: ArrayId) -> None:
+        """While this node had no lease, another cluster may have adopted the members."""
+        await self._check_ownership(array)
+        self._queue_hold_whole(array)
+
+    def _queue_hold_whole(self, array: ArrayId) -> None:
+        self._queues.put((array, "all"), partial(self._hold_whole, array))
 
     async def _hold_whole(self, array: ArrayId) -> None:
         """As it was said last: the array may have been started since this was queued."""
         with self._logged("suspend all writes", array):
             if self._runs(array):
-                await self._driver.hold_all(array, self._arrays.holding_all)
+                on = self._arrays.holding_all or array in self._adopted
+                await self._driver.hold_all(array, on)
 
     def _begin_hold(self, effect: HoldRange) -> None:
         array = effect.array

@@ -5,6 +5,8 @@ Rules of this file:
 * a failure that md reports here is proposed until it is committed, whatever becomes of writers;
 * if the others can use the member, the node may have to leave the array instead; the last good
   member never goes: then its writes fail, or, if its md has set it faulty by itself, it leaves;
+* an array with a member that another cluster has adopted is left, and none of its members is
+  failed for that: it would go on with outdated data;
 * an array is left by stopping it first; only then is it proposed that this life has left
   (with bits left behind unless every write was finished), again until it is committed;
 * what was left is not run again before an administrator says so, or the daemon restarts;
@@ -18,7 +20,7 @@ from collections.abc import Callable
 
 from mdcluster.core.effects import LeaveArray, Stopped
 from mdcluster.core.env import Env
-from mdcluster.core.events import ArrayKept, ArrayLeft, MemberFailed
+from mdcluster.core.events import ArrayAdopted, ArrayKept, ArrayLeft, MemberFailed
 from mdcluster.core.local.asks import Asks
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
@@ -85,6 +87,7 @@ class Departures:
         self.left: dict[ArrayId, str] = {}  # and why
         self._leaving: set[ArrayId] = set()  # md is stopping them
         self._unlisted: set[ArrayId] = set()  # left, and a commit says so
+        self._adopted: set[ArrayId] = set()  # being left because of another cluster
         self._prepared: dict[ArrayId, None] = {}  # a commit may list this life, latest last
         self.shutting_down = False
 
@@ -99,6 +102,8 @@ class Departures:
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
     ) -> None:
         """One in doubt goes whatever others say of it: they may read what is wrong."""
+        if array in self._adopted:
+            return
         seen_by = None if doubt else self._env.me.node
         change = FailMember(array, device, why, seen_by, doubt is Doubt.REWRITTEN, io_error=True)
 
@@ -131,6 +136,13 @@ class Departures:
 
     # --- arrays that are left ---------------------------------------------------------------
 
+    def array_adopted(self, ev: ArrayAdopted) -> None:
+        state = self._replica.newest(ev.array)
+        listed = state is not None and self._env.me in state.running
+        if ev.array in self._replica.running or (listed and ev.array not in self.left):
+            self._adopted.add(ev.array)
+            self.leave(ev.array, ev.why)
+
     def leave(self, array: ArrayId, why: str, *, force: bool = True) -> None:
         """Stop an array here (it may never have got as far as running), and stay out of it."""
         self.left[array] = why
@@ -157,6 +169,7 @@ class Departures:
     def array_left(self, ev: ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         self._holds.left(ev.array)
+        self._adopted.discard(ev.array)
         self._replica.left(ev.array)
         self._leaving.discard(ev.array)
         if not self._replica.is_gone(ev.array):

@@ -60,7 +60,8 @@ class EmbeddedDriver:
 
     gate_check is called in I/O threads, right before each write of a sync.
     bitmap_clear_ms: how long after the last write a bit is cleared. alone: whether no other daemon
-    runs on this host, which might use the same block devices.
+    runs on this host, which might use the same block devices. before_write is called in I/O threads
+    before any write to a member, and refuses it by raising OSError.
     """
 
     serial_holds: Final = False
@@ -74,6 +75,7 @@ class EmbeddedDriver:
         faults: Faults | None = None,
         bitmap_clear_ms: int = 5_000,
         alone: Callable[[], bool] = lambda: True,
+        before_write: Callable[[str, Identity], None] | None = None,
     ) -> None:
         """Nothing is opened. ValueError for figures that could never work."""
         if write_deadline_ms < 1 or bitmap_clear_ms < 1:
@@ -81,7 +83,7 @@ class EmbeddedDriver:
         self._nbd_dir = nbd_dir
         self._gate_check = gate_check
         self._clear_after_s = bitmap_clear_ms / 1000
-        self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone)
+        self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone, before_write)
         self._listeners: list[DriverEvents] = []
         self._arrays: dict[ArrayId, _Running] = {}
 
