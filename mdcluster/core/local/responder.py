@@ -45,11 +45,11 @@ class Responder:
         self._feeding = feeding
         self._asked_by: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, pause in ms
         self.pauses = SplitPauses(env)
-        self._newest_op: dict[ArrayId, int] = {}
+        self._newest: dict[ArrayId, Prepare] = {}
 
     def on_prepare(self, sender: Life, msg: Prepare) -> None:
-        if self._is_overtaken(msg) and msg.stopping:
-            return  # a late duplicate: the array may have been started here again
+        if self._is_overtaken(msg):
+            return
         if msg.check_unused:
             self._note(msg.op, sender.node, msg.term)
             self._env.emit(PrepareDevices(msg.op, msg.array, (), False, check_unused=True))
@@ -76,10 +76,12 @@ class Responder:
         )
 
     def _is_overtaken(self, msg: Prepare) -> bool:
-        newest = self._newest_op[msg.array] = max(self._newest_op.pop(msg.array, 0), msg.op)
-        if len(self._newest_op) > ROUNDS_MAX:
-            del self._newest_op[next(iter(self._newest_op))]
-        return msg.op < newest
+        """A late stop would stop a restarted array; any late round would cancel a prepared stop."""
+        known = self._newest.pop(msg.array, msg)
+        newest = self._newest[msg.array] = known if known.op > msg.op else msg
+        if len(self._newest) > ROUNDS_MAX:
+            del self._newest[next(iter(self._newest))]
+        return msg.op < newest.op and (msg.stopping or newest.stopping)
 
     def _why_not(self, msg: Prepare) -> str:
         if self._departures.shutting_down:
