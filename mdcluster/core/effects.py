@@ -2,8 +2,8 @@
 
 The contract: effects are carried out in order, in one lane. What stands behind a Persist
 waits until that is durable (persist before send). Exempt, at once, are urgent sends
-(heartbeats, vote requests: they promise nothing durable), SetTimer, OpenGate, ShutGate and
-AllowFeeding.
+(heartbeats, vote requests: they promise nothing durable), SetTimer, OpenGate, ShutGate,
+AllowFeeding and AllowReads.
 Effects that take time (driver, fencing) are started in order and complete by an event of
 their own. Those of one array run one after the other, but for two that only start in that
 order: a HoldRange drains writes that may need the next Apply, a LimitSync copies for long.
@@ -93,6 +93,17 @@ class ShutGate:
 class AllowFeeding:
     """The watchdog of this host may be fed until this time of its clock (ALWAYS: for good)."""
 
+    until_ms: int
+
+
+@dataclass(frozen=True, slots=True)
+class AllowReads:
+    """A spectator may serve reads from this array until this time of its clock; 0: block them.
+
+    It takes effect before any later Apply, also of an array that does not run yet.
+    """
+
+    array: ArrayId
     until_ms: int
 
 
@@ -384,6 +395,7 @@ Effect = (
     | OpenGate
     | ShutGate
     | AllowFeeding
+    | AllowReads
     | WriteSuperblocks
     | WriteNonces
     | DropNonces

@@ -303,6 +303,14 @@ class MdDriver(Protocol):
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None: ...
 
+    async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
+        """A spectator's read lease, on CLOCK_BOOTTIME; an array that never had one has no limit.
+
+        0: reads get EIO on return, also once the array is started. The kernel cannot watch the
+        clock and acts only on 0: it fails every member and ignores `add` until reads are allowed
+        again, so the array then has to be planned anew.
+        """
+
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Durable in the own slot, on every writable member, when it returns."""
 

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 
 from mdcluster.core.effects import (
     Activate,
+    AllowReads,
     Apply,
     DropNonces,
     Effect,
@@ -200,6 +201,7 @@ class Executor:
             HoldRange: self._begin_hold,
             Hasten: self._begin_hasten,
             HoldAll: self._hold_all,
+            AllowReads: self._begin_allow_reads,
             WriteSuperblocks: lambda e: self._put_event(
                 ("meta", e.entry.key),
                 self._write_superblocks,
@@ -284,6 +286,7 @@ class Executor:
 
     async def _apply(self, effect: Apply) -> None:
         entry, problem = effect.entry, ""
+        await self._queues.idle((entry.key, "reads"))
         array = ArrayId(entry.key)
         if array in self._unchecked:
             await self._check_ownership(array)
@@ -446,6 +449,12 @@ class Executor:
             if self._runs(array):
                 on = self._arrays.holding_all or array in self._adopted
                 await self._driver.hold_all(array, on)
+
+    def _begin_allow_reads(self, effect: AllowReads) -> None:
+        """In a queue of its own: the array's may be stuck behind the commit that was missed."""
+        allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
+        insist = partial(self._insist, "block reads", effect.array, allow)
+        self._queues.put((effect.array, "reads"), insist)
 
     def _begin_hold(self, effect: HoldRange) -> None:
         array = effect.array

@@ -6,9 +6,10 @@ Thin: what is decided is in :mod:`mdcluster.md.plan`, what is written in :mod:`m
 from collections.abc import Iterable
 
 from mdcluster.core.model import ArrayId, ArrayState, Life
+from mdcluster.core.rules.geometry import survives_without
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.kernel.page_cache import PageCaches
-from mdcluster.md.plan import BeforeRun, carry_out, plan
+from mdcluster.md.plan import BeforeRun, MissingMemberError, carry_out, plan
 from mdcluster.members import Members
 from mdcluster.members.slots import slot_offset_sectors
 
@@ -45,9 +46,26 @@ class LocalArrays:
 
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         """Once more, if need be: a plan carried out half goes on where it stopped."""
+        try:
+            await self._apply(state, before_run)
+        except DriverError:
+            # md refuses some changes to a read-only array, such as more raid devices.
+            runs = self._spectator and state.uuid in self._driver.arrays()
+            if not runs or await self._driver.why_in_use(state.uuid):
+                raise
+            await self._driver.stop(state.uuid)
+            await self._apply(state, before_run)
+
+    async def _apply(self, state: ArrayState, before_run: BeforeRun) -> None:
         here = state.uuid in self._driver.arrays()
         wanted = self.wants(state)
         paths = await self._members.paths_of(state) if wanted else {}
+        missing = [m.device for m in state.in_sync if m.device not in paths]
+        if wanted and self._spectator and missing and not survives_without(state, *missing):
+            raise MissingMemberError(
+                f"array {state.name}: not found on this node: {', '.join(missing)}; make the disks "
+                "visible here"
+            )
         slot_sectors = -1
         status = self._driver.status(state.uuid) if here else None
         adds_bitmap = status is not None and state.writes_bitmap and not status.bitmap

@@ -32,7 +32,16 @@ from tests.scenarios.script import ScenarioError
 from tests.scenarios.watchdog import Watchdog
 from tests.scenarios.world import STEP_MS, Parcel, World
 
-AT_ONCE = (fx.SetTimer, fx.OpenGate, fx.ShutGate, fx.AllowFeeding, fx.Answer, fx.Notify, fx.Stopped)
+AT_ONCE = (
+    fx.SetTimer,
+    fx.OpenGate,
+    fx.ShutGate,
+    fx.AllowFeeding,
+    fx.AllowReads,
+    fx.Answer,
+    fx.Notify,
+    fx.Stopped,
+)
 
 
 def life_of(node: NodeId, boot: int) -> Life:
@@ -74,6 +83,7 @@ class Host(Md):
     def _reset(self) -> None:
         self.gate_until_ms = 0
         self.gate_term = 0
+        self.reads_until_ms = {}
         self.timer_ms: int | None = None
         self.inbox: deque[ev.Event] = deque()
         self.lane: deque[fx.Effect] = deque()
@@ -186,6 +196,11 @@ class Host(Md):
                 return
         if isinstance(effect, fx.ShutGate):
             self.gate_until_ms = 0
+        if isinstance(effect, fx.AllowReads):
+            renewed = self.reads_until_ms.get(effect.array) and effect.until_ms
+            self.reads_until_ms[effect.array] = effect.until_ms
+            if renewed:
+                return
         if isinstance(effect, fx.AllowFeeding):
             self.watchdog.allow(effect.until_ms)
         self._note(effect)

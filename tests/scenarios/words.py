@@ -139,6 +139,7 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.HoldRange: _hold,
     fx.Hasten: lambda e: " ".join([e.array, *e.failed]) + ", free" * e.free,
     fx.HoldAll: lambda e: "on" if e.on else "off",
+    fx.AllowReads: lambda e: f"{e.array} {'on' if e.until_ms else 'off'}",
     fx.PinReads: lambda e: f"{e.array} {'on' if e.on else 'off'}",
     fx.ProbeMember: lambda e: f"{e.array} {e.device}",
     fx.SetBits: lambda e: f"{e.array} {span(e.lo_sectors, e.hi_sectors)}",

@@ -203,6 +203,14 @@ class Replica:
             del self.problems[key]
             self._start(entry)
 
+    def is_applying(self, key: str) -> bool:
+        return key in self._applying
+
+    def apply_again(self, entry: Entry) -> None:
+        """Hand the entry that was applied last to the driver once more."""
+        self._applying[entry.key] = entry
+        self._start(entry)
+
     def on_applied(self, ev: Applied) -> None:
         """The driver is done."""
         entry = self._applying.get(ev.key)

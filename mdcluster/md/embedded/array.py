@@ -22,6 +22,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 
 from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.gate import boottime_ms
 from mdcluster.md.buffers import pooled_buffer
 from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
 from mdcluster.md.embedded.bitmap import PAGE_BYTES, SlotBitmap
@@ -72,6 +73,7 @@ class EmbeddedArray:
         )
         self.pinned = state.resync_sectors is not None or any(slot.dirty for slot in state.slots)
         self.resyncing = False
+        self.reads_until_ms: int | None = None  # a spectator's read lease
         self._torn = False
         self.slot_offset_sectors = settings.slot_offset_sectors
         self._read_only = settings.read_only or settings.slot_offset_sectors < 0
@@ -275,6 +277,7 @@ class EmbeddedArray:
 
     async def _read_piece(self, piece: Piece) -> memoryview:
         tried: set[DeviceId] = set()
+        self._check_read_lease()
         while (found := self.choose(piece, tried)) is not None:
             member, copy = found
             buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)  # no fault of the member
@@ -286,11 +289,16 @@ class EmbeddedArray:
             except OSError:
                 pass  # reported; another member may have it
             else:
+                self._check_read_lease()  # the daemon may have been frozen meanwhile
                 return buffer
             finally:
                 self._retrying -= bool(tried)
                 tried.add(member.entry.device)
         raise OSError(errno.EIO, f"array {self.name}: no good member to read from")
+
+    def _check_read_lease(self) -> None:
+        if self.reads_until_ms is not None and boottime_ms() >= self.reads_until_ms:
+            raise OSError(errno.EIO, f"array {self.name}: this spectator's read lease has expired")
 
     def choose(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False

@@ -86,6 +86,7 @@ class EmbeddedDriver:
         self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone, before_write)
         self._listeners: list[DriverEvents] = []
         self._arrays: dict[ArrayId, _Running] = {}
+        self._read_leases: dict[ArrayId, int] = {}
 
     # --- start and stop ---------------------------------------------------------------------
 
@@ -167,6 +168,7 @@ class EmbeddedDriver:
         array = EmbeddedArray(
             state, members, ArraySettings(slot, read_only, self._clear_after_s, report)
         )
+        array.reads_until_ms = self._read_leases.get(state.uuid)
         for member in members:
             array.check(member)
         good = {member.role for member in members if member.in_sync}
@@ -260,9 +262,10 @@ class EmbeddedDriver:
     # --- members ----------------------------------------------------------------------------
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
-        """DriverError for the last good member. It interrupts a sync."""
+        """DriverError for the last good member, except on a spectator. It interrupts a sync."""
         running = self._of(array)
-        if running.array.members.fail(device) and running.sync is not None:
+        failed = running.array.members.fail(device, even_last=running.array.spectated)
+        if failed and running.sync is not None:
             running.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
@@ -360,6 +363,11 @@ class EmbeddedDriver:
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         """Read from the first member in sync only, or from all in turn."""
         self._of(array).array.pinned = on
+
+    async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
+        self._read_leases[array] = until_ms
+        if running := self._arrays.get(array):
+            running.array.reads_until_ms = until_ms
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         """Sync positions, mapped outward; the chunks will be copied by the next sync."""

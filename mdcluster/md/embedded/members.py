@@ -184,13 +184,13 @@ class MemberSet:
             self._on_failure()
         self._writes.changed()
 
-    def fail(self, device: DeviceId) -> bool:
+    def fail(self, device: DeviceId, *, even_last: bool = False) -> bool:
         """`faulty`; a member in use becomes blocked and the array write-pending. False if it is
         faulty already."""
         member = self.attached(device)
         if member.faulty:
             return False
-        if self.is_last_good(member):
+        if self.is_last_good(member) and not even_last:
             raise DriverError(
                 f"array {self.name}: {member.io.path} is the last good member, it cannot be failed"
             )

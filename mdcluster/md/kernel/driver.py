@@ -44,6 +44,7 @@ from mdcluster.md.kernel.flushes import FlushMonitor
 from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
+from mdcluster.md.kernel.read_only import block_reads
 from mdcluster.md.kernel.state import DEVICES_S, kernel_version
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
 from mdcluster.md.kernel.sysfs import SYS, ArrayDir, external_arrays
@@ -94,6 +95,7 @@ class KernelDriver:
         self._notes_dir, self._root = notes_dir, root
         self._workers = Workers(CALLS_MAX * ARRAYS_MAX)
         self._arrays: dict[ArrayId, _Running] = {}
+        self._read_leases: dict[ArrayId, int] = {}
         self._strangers: tuple[ArrayDir, ...] = ()
         self._listeners: list[DriverEvents] = []
         self._unwatched: list[Watch] = []
@@ -238,6 +240,8 @@ class KernelDriver:
         await self._run(running.array, running.array.run)
         self._flushes.start()
         running.watch.start()
+        if self._read_leases.get(array) == 0:
+            await self._block_reads(running.array)
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         running = self._of(array)
@@ -269,7 +273,7 @@ class KernelDriver:
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """With force: users of a kernel's array cannot be cut off; their writes are held for good,
-        and it is stopped as soon as the last one lets go of it."""
+        the reads of a read-only array fail, and it is stopped once it is closed."""
         running = self._of(array)
         target = running.array
         if not force and target.held_by_failure():
@@ -290,9 +294,11 @@ class KernelDriver:
                 if not force:
                     raise
                 if again_s == STOP_AGAIN_S:
+                    await self._block_reads_for_good(target)
                     log.warning(
-                        "%s; its writes are suspended, and it will be stopped once it is closed",
+                        "%s; its %s, and it will be stopped once it is closed",
                         error,
+                        "reads fail" if target.read_only else "writes are suspended",
                     )
                 await asyncio.sleep(again_s)  # the kernel logs each attempt
                 again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
@@ -307,7 +313,9 @@ class KernelDriver:
             log.warning("array %s: %s", running.array.name, error)  # write-pending holds them, too
 
     async def close(self) -> None:
-        """Let go of all arrays: they run on in the kernel, as they are."""
+        """Let go of all arrays: they run on in the kernel, a spectator's with reads blocked."""
+        leased = [one.array for array, one in self._arrays.items() if array in self._read_leases]
+        await asyncio.gather(*map(self._block_reads_for_good, leased))
         for running in self._arrays.values():
             running.watch.stop()
             running.array.let_go()
@@ -452,6 +460,27 @@ class KernelDriver:
         target.pinned = on
         if target.dir.state != "inactive":
             await self._run(target, target.write_pin)
+
+    async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
+        self._read_leases[array] = until_ms
+        if running := self._arrays.get(array):
+            if until_ms:
+                running.array.reads_blocked = False
+            else:
+                await self._block_reads(running.array)
+
+    async def _block_reads(self, target: KernelArray) -> None:
+        """An array that does not run yet is blocked by `run`."""
+        if target.read_only and target.dir.exists() and target.dir.state != "inactive":
+            target.reads_blocked = True
+            key = f"reads of {target.dir.name}"
+            await self._workers.run(key, self._deadline_ms, partial(block_reads, target))
+
+    async def _block_reads_for_good(self, target: KernelArray) -> None:
+        try:
+            await self._block_reads(target)
+        except (DriverError, AccessLateError, OSError) as error:
+            log.error("array %s: cannot block its reads: %s", target.name, error)
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._writable(array)

@@ -19,6 +19,7 @@ from functools import partial
 
 from mdcluster.core.model import DeviceId, Member, MemberState
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.holds import KernelHolds
 from mdcluster.md.kernel.ioctl import MdDevice
 from mdcluster.md.kernel.notes import Notes, write_notes
@@ -99,6 +100,10 @@ class KernelMembers(KernelHolds):
         member = self.attached(device)
         if member.failed and "faulty" in member.dir.flags:
             return
+        if self.read_only:
+            read_only.fail_member(self, member)
+            self.write_pin()
+            return
         if self.is_last_good(member):
             raise DriverError(
                 f"array {self.name}: {member.path} is the last good member, it cannot be failed"
@@ -113,7 +118,7 @@ class KernelMembers(KernelHolds):
             self.freeze()
         if "faulty" in member.dir.flags:
             return
-        if member.entry.role >= 0 and not self.read_only:
+        if member.entry.role >= 0:
             member.dir.write("state", "blocked")
             end_s = time.monotonic() + drain_s
             while self._is_waited_for(member) and time.monotonic() < end_s:
@@ -201,7 +206,10 @@ class KernelMembers(KernelHolds):
     def _take_out(self, place: MemberDir, number: tuple[int, int]) -> None:
         """`remove` alone would first give a spare a role that is vacant, and then find it in use
         (state_store and remove_and_add_spares of drivers/md/md.c)."""
-        if "faulty" not in place.flags and self.dir.state != "inactive":
+        running = self.dir.state != "inactive"
+        if running and self.read_only:
+            read_only.set_faulty(self, place, number)
+        elif running and "faulty" not in place.flags:
             with MdDevice(self.device_path) as array:
                 array.set_disk_faulty(number)
         self.retry(partial(place.write, "state", "remove"))
@@ -210,6 +218,8 @@ class KernelMembers(KernelHolds):
 
     def add(self, entry: Member, path: str) -> None:
         """A spare, a write target of its role (RECOVERING), or in sync. A spare may get a role."""
+        if self.reads_blocked:
+            return
         spare = self.members.get(entry.device)
         if spare is not None and (spare.entry.role >= 0 or spare.failed or entry.role < 0):
             raise DriverError(f"array {self.name}: {path} is already attached")
@@ -222,6 +232,9 @@ class KernelMembers(KernelHolds):
             member = spare
         before, member.entry = member.entry, wanted
         if entry.role < 0:
+            return
+        if self.read_only:  # it is not written, so it needs no role before it is in sync
+            self._take_in([member] if entry.state is MemberState.IN_SYNC else [])
             return
         try:
             in_sync = entry.state is MemberState.IN_SYNC
@@ -279,7 +292,10 @@ class KernelMembers(KernelHolds):
     def _take_in(self, recovered: Iterable[Attached]) -> None:
         members = [m for m in recovered if m in self.members.values() and not m.failed]
         fresh = [m for m in members if "in_sync" not in m.dir.flags]
-        if fresh and not self.read_only:
+        if self.read_only:
+            for member in fresh:
+                read_only.make_readable(self, member)
+        elif fresh:
             with self.whole_held(), self._replaced_by(fresh):
                 self.change_role(fresh, None)
                 self._finish_recovery(fresh)

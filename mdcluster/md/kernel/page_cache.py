@@ -29,7 +29,7 @@ class PageCaches:
             self._dropped_at[state.uuid] = state.stays
             try:
                 # Bounded: this starts writeback, which may be waiting for this very commit.
-                await self._workers.run(device, DROP_MS, partial(_drop, f"/dev/{device}"))
+                await self._workers.run(device, DROP_MS, partial(drop_page_cache, f"/dev/{device}"))
             except (AccessLateError, OSError) as error:
                 log.warning(
                     "array %s: its page cache may be stale (%s); run blockdev --flushbufs /dev/%s",
@@ -37,6 +37,6 @@ class PageCaches:
                 )
 
 
-def _drop(path: str) -> None:
+def drop_page_cache(path: str) -> None:
     with open(path, "rb", buffering=0) as device:
         os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

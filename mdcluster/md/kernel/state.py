@@ -103,6 +103,7 @@ class KernelState:
         self.pinned = True
         self.held_sectors = (0, 0)
         self.all_held = False
+        self.reads_blocked = False  # see read_only.py
         self.activated = False
         self.settled = True  # else what an earlier process left running is not held, or copies
         self.syncing = False

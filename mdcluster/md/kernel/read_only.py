@@ -1,0 +1,87 @@
+"""Members of a read-only kernel array: blocking reads, and making a member readable. Blocking.
+
+md cannot suspend reads or stop an open array, and `array_size=0` would look like the end of the
+device to a backup. With `fail_last_dev` every member can be set faulty, and reads then get EIO.
+
+A read-only array runs no recovery. A member is in sync only if md gives it back its former role
+while it has the flag (remove_and_add_spares of drivers/md/md.c). Neither step writes to a member.
+"""
+
+from contextlib import suppress
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.holds import KernelHolds
+from mdcluster.md.kernel.ioctl import MdDevice
+from mdcluster.md.kernel.page_cache import drop_page_cache
+from mdcluster.md.kernel.state import Attached
+from mdcluster.md.kernel.sysfs import AttributeFault, MemberDir
+
+
+def block_reads(array: KernelHolds) -> None:
+    for member in array.members.values():
+        if member.entry.role >= 0:
+            fail_member(array, member)
+    drop_page_cache(array.device_path)
+
+
+def fail_member(array: KernelHolds, member: Attached) -> None:
+    """Also the last one."""
+    member.failed = True
+    set_faulty(array, member.dir, member.number)
+
+
+def set_faulty(array: KernelHolds, place: MemberDir, number: tuple[int, int]) -> None:
+    try:
+        if "faulty" not in place.flags:
+            array.dir.write("fail_last_dev", 1)
+            # Once the last member has failed, md answers EBUSY although it does as it is told.
+            with MdDevice(array.device_path) as device, suppress(DriverError):
+                device.set_disk_faulty(number)
+        if "faulty" not in place.flags:
+            raise DriverError(f"array {array.name}: md did not set {place.name} faulty")
+        if "blocked" in place.flags:
+            place.write("state", "-blocked")
+    except AttributeFault:
+        if place.path.exists():  # else another thread has removed it
+            raise
+
+
+def make_readable(array: KernelHolds, member: Attached) -> None:
+    """Put an attached member in sync, in place of any other that has its role."""
+    role, place = member.entry.role, member.dir
+    for other in array.members.values():
+        if other is not member and other.dir.slot == role and not other.entry.replacement:
+            fail_member(array, other)
+            _move(array, other.dir, -1)
+    member.set_changing(True)
+    try:
+        with array.balanced():
+            _move(array, place, role)
+            set_faulty(array, place, member.number)
+            _move(array, place, -1)
+            place.write("state", "insync")
+            place.write("state", "re-add")
+            array.until(
+                lambda: place.slot == role or array.reads_blocked,
+                f"md did not take {member.path} back",
+            )
+    except DriverError:
+        fail_member(array, member)  # the next attempt removes it and starts afresh
+        raise
+    finally:
+        member.set_changing(False)
+    if array.reads_blocked:  # meanwhile, by another thread
+        fail_member(array, member)
+
+
+def _move(array: KernelHolds, place: MemberDir, role: int) -> None:
+    """Into a role, or (-1) out of it. md's own thread does both too, and makes us wait."""
+
+    def moved() -> bool:
+        with suppress(AttributeFault):
+            if role >= 0:
+                place.write("state", "insync")  # or a raid10 without all its data refuses it
+            place.write("slot", role if role >= 0 else "none")
+        return place.slot == role
+
+    array.until(moved, f"md did not change the role of {place.name}")
