@@ -23,12 +23,18 @@ def problems(status: ClusterStatus, arrays: Iterable[ArrayBrief]) -> Iterator[tu
             yield DEGRADED, f"a link to node {node.name} is down"
     if status.witness and status.witness.warning:
         yield DEGRADED, f"witness: {status.witness.warning}"
-    for wait in status.waiting:
-        if wait.cause in ("md_hangs", "state_directory", "vote"):
-            code = UNUSABLE if wait.cause == "md_hangs" else DEGRADED
-            yield code, f"{wait.subject}: {wait.reason}"
+    yield from _of_waits(status)
     for array in arrays:
         if array.active and not array.running:
             yield UNUSABLE, f"array {array.name} is started, but no node runs it"
         elif array.active and array.degraded:
             yield DEGRADED, f"array {array.name} is degraded"
+
+
+def _of_waits(status: ClusterStatus) -> Iterator[tuple[int, str]]:
+    for wait in status.waiting:
+        if wait.cause in ("md_hangs", "state_directory", "vote"):
+            code = UNUSABLE if wait.cause == "md_hangs" else DEGRADED
+            yield code, f"{wait.subject}: {wait.reason}"
+        elif wait.cause == "lease" and status.io_lease_ms_left is None:  # a spectator's reads
+            yield UNUSABLE, f"{wait.subject}: {wait.reason}"

@@ -24,7 +24,7 @@ EXPLAIN_S = 2.0
 """Asking why involves every node, so it is done less often."""
 REPLY_S = 5.0
 SYS_BLOCK = Path("/sys/block")
-_BLOCKING = (Cause.CATCHING_UP, Cause.LEAVING, Cause.LEFT, Cause.HUNG)
+_BLOCKING = (Cause.CATCHING_UP, Cause.LEAVING, Cause.LEFT, Cause.HUNG, Cause.LEASE)
 _CLUSTER_WIDE = (Cause.WRITER, Cause.LEASE, Cause.REFUSED, Cause.VOTE, Cause.STATE_DIRECTORY)
 
 

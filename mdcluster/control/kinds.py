@@ -31,6 +31,8 @@ KINDS: Final[dict[str, str]] = {
     "quorum_restored": "--continue-without has ended",
     "quorum_waived": "this node continues without its only peer",
     "re_add_scheduled": "the writer will try to re-add a failed member",
+    "reads_blocked": "this spectator has blocked an array's reads: its data may be out of date",
+    "reads_resumed": "this spectator has caught up and serves the array again",
     "refused": "this daemon or the writer refused a change",
     "stalled": "this daemon was stalled",
     "state_directory_failed": "this node cannot write its state directory",

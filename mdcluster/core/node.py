@@ -11,7 +11,7 @@ Nothing is decided here that has a file of its own:
     keeper.py      the writer's own initiative        resync.py, holds.py      windows
     foresight.py   dry runs                           pins.py       stable reads
     asks.py        proposals that begin here
-    feeding.py     until when the watchdog is fed
+    feeding.py     until when the watchdog is fed     read_lease.py a spectator's reads
     responder.py   its part in a writer's rounds      departures.py failures, leaving, stopping
     view.py        what people may see                why.py        what does not go on
 
@@ -69,6 +69,8 @@ from mdcluster.core.local.departures import NO_VOTER, STOPS, Departures
 from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.pins import Pins
+from mdcluster.core.local.read_lease import TIMER as READS_TIMER
+from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import Responder
 from mdcluster.core.membership import Membership
@@ -202,8 +204,8 @@ class Node:
         self.keeper.degraded_wait_ms = degraded_wait_ms
         self._inherit(frozenset(inherited))
         self._handlers = routes.event_handlers(self)
-        self._messages = routes.message_handlers(self)
-        self._timers = routes.timer_handlers(self)
+        self._messages = routes.message_handlers(self) | {Advice: self.on_advice}
+        self._timers = routes.timer_handlers(self) | {READS_TIMER: self.read_leases.on_timer}
 
     def _compose(self) -> None:
         env = self.env
@@ -256,6 +258,7 @@ class Node:
             env, self.departures, self.feeding, in_use=in_use, spectator=lambda: self._spectator
         )
         self.pins = Pins(env)
+        self.read_leases = ReadLeases(self, spectator=self._spectator, start=self._start)
         self.witness = WitnessVoter(self)
         self.witness_setup = WitnessSetup(self)
         self.waiver = Waiver(self)
@@ -304,6 +307,7 @@ class Node:
     def start(self) -> list[Effect]:
         """The first effects of a process: of a life, or of one that goes on."""
         self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
+        self.read_leases.start()
         for array in self._not_running:
             self.departures.not_running(array)
         return self._finish()
@@ -410,7 +414,13 @@ class Node:
 
     def on_beat(self, sender: Life, msg: Beat) -> None:
         self.witness_setup.report_to(sender.node)
+        if msg.granted_ask:
+            self.read_leases.on_grant(msg.term)
         self.membership.on_beat(sender, msg, self.replica.digest, self.lines_digest)
+
+    def on_advice(self, sender: Life, msg: Advice) -> None:
+        self.read_leases.on_advice(msg)
+        self.asks.on_advice(msg)
 
     def on_query(self, sender: Life, msg: Query) -> None:
         self._query_from = (sender.node, msg.term)
@@ -440,7 +450,7 @@ class Node:
         self.election.voters_changed()
 
     def on_apply(self, sender: Life, msg: ApplyEntry) -> None:
-        self.replica.on_apply(sender.node, msg)
+        self.read_leases.on_apply(sender.node, msg)
 
     def on_applied(self, ev: Applied) -> None:
         self.replica.on_applied(ev)
@@ -465,6 +475,7 @@ class Node:
                 self.departures.leave_all(NO_VOTER)  # a spectator by now runs nothing, either
         elif isinstance(entry.state, ArrayState):
             self.departures.state_applied(entry.state)
+            self.read_leases.on_applied(entry)
             if self._spectator and self.replica.runs(entry.state):  # its md ran on from before
                 self.departures.leave(entry.state.uuid, NO_VOTER)
         if self.election.is_voter:

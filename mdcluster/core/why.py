@@ -39,9 +39,10 @@ def waits(node: "Node") -> list[Wait]:
     out.extend(_too_many_voters(node))
     out.extend(_suspended(node, by))
     out.extend(node.upgrade.waiting())
+    out.extend(node.read_leases.waiting())
     if writer not in (None, node.env.me.node):
         out.extend(_not_here(node, *by))
-    if node.membership.holding_all and node.replica.states:
+    if node.membership.holding_all and node.replica.states and node.role != "spectator":
         text = "all writes are suspended: this node's I/O lease has expired"
         out.append(Wait(node.env.me.node, Cause.LEASE, text, by, "the writer renews the lease"))
     for array in node.replica.catching_up:
@@ -99,6 +100,9 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
         return text + short.cause, gone, f"{short.hosts} more voter(s) can be reached{short.ends}"
+    if node.role == "spectator":
+        text = "this spectator hears no writer: it is unreachable, or an election is in progress"
+        return text, gone, "this node hears a writer"
     return "an election is in progress", (), "a writer is elected"
 
 

@@ -46,6 +46,7 @@ _LOUD = frozenset(
         "node_suspect",
         "preempted",
         "quorum_waived",
+        "reads_blocked",
         "refused",
         "stalled",
         "state_directory_failed",

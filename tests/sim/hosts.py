@@ -22,6 +22,7 @@ from mdcluster.core.effects import (
     NEVER,
     AccessWitness,
     AllowFeeding,
+    AllowReads,
     Answer,
     Effect,
     Fence,
@@ -56,6 +57,7 @@ from mdcluster.fence.provider import Waits
 from mdcluster.runtime.inbox import URGENT
 from tests.sim.mdmodel import Md
 from tests.sim.shell import ArrayShell
+from tests.sim.spectating import DroppedMembers, SpectatorReads
 from tests.sim.watchdog import Watchdog
 
 if TYPE_CHECKING:
@@ -138,11 +140,13 @@ class Host:
         self.core: Core | None = None
         self.watchdog = Watchdog(self)
         self.md = Md(self)
+        self.dropped = world.hosts[0].dropped if world.hosts else DroppedMembers(world)
         self._new_process()
 
     def _new_process(self) -> None:
         self.gate = (0, 0)
         self.shell = ArrayShell(self)
+        self.reads = SpectatorReads(self)
         self.lane: deque[Effect] = deque()
         self.lane_busy = False
         self.persisting: list[PersistPromise | PersistEntry] = []
@@ -352,6 +356,7 @@ class Host:
             self.stop_asked_ms = self.clock_ms()
             self.later((SHUTDOWN_MS + 200) * 1000, self._must_stop)
         self.world.stepping(self, event)
+        self.reads.on_event(event)
         try:
             effects = self.core.step(event, self.clock_ms())
         except CORE_ERRORS as error:
@@ -376,6 +381,8 @@ class Host:
                 self.world.saw(self, effect)
             elif kind is AllowFeeding:
                 self.watchdog.allow(effect.until_ms)  # type: ignore[union-attr]
+            elif kind is AllowReads:
+                self.reads.allow(effect)
             elif kind is AccessWitness:
                 self.world.witnesses.access(self, effect)
             elif kind is Notify:
@@ -475,6 +482,7 @@ class Host:
             self._stopped(effect)
         else:
             self.world.saw(self, effect)
+            self.reads.on_effect(effect)
             self.shell.add(effect)
 
     def _send(self, effect: Send) -> None:

@@ -30,6 +30,7 @@ from mdcluster.core.ledger import is_quorum
 from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
 from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.holds import Holds
+from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.membership import Membership
 from mdcluster.core.messages import Others, Replicate, ReplicateAck
@@ -52,7 +53,17 @@ from mdcluster.core.node import Node
 from mdcluster.core.rules import arrays, bitmaps, snapshots
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
-from tests.sim import array_scenes, exclusive, hiccups, hosts, readding, retiming, scenes, splitting
+from tests.sim import (
+    array_scenes,
+    exclusive,
+    hiccups,
+    hosts,
+    readding,
+    retiming,
+    scenes,
+    spectating,
+    splitting,
+)
 from tests.sim.mdmodel import Md, MdArray
 from tests.sim.network import Weather
 from tests.sim.swarm import Mix
@@ -531,6 +542,11 @@ PLANTED: dict[str, Planted] = {
     "spectator_keeps_its_arrays": Planted(
         ((Departures, "leave_all", _leaves_nothing),),
         scenes.mix_of(scenes.becomes_spectator),
+        "(8)",
+    ),
+    "read_lease_never_ends": Planted(
+        ((ReadLeases, "_bound_ms", 10**9),),
+        scenes.mix_of(spectating.misses_a_failure, spectators=1, trouble_us=8_000_000),
         "(8)",
     ),
     "met_before_is_met_later": Planted(

@@ -21,6 +21,15 @@ tests:
         exp_samples: [{labels: '{alertname="MdclusterWritesSuspended"}', value: 1}]
   - interval: 1m
     input_series:
+      - series: mdcluster_waiting_seconds{job="mdcluster",node="s",cause="lease"}
+        values: 5+0x10 100+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterReadsBlocked"}', value: 1}]
+  - interval: 1m
+    input_series:
       - series: mdcluster_has_writer{job="mdcluster",node="a"}
         values: 1+0x10 0+0x10
     promql_expr_test:

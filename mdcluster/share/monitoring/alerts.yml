@@ -14,6 +14,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }} has no I/O lease; see mdcadm --why"
+      - alert: MdclusterReadsBlocked
+        expr: mdcluster_waiting_seconds{cause="lease"} > 60 unless on (job, instance, node) mdcluster_io_lease_seconds
+        labels: {severity: critical}
+        annotations:
+          summary: "Reads fail on spectator {{ $labels.node }}; see mdcadm --why"
       - alert: MdclusterNoWriter
         expr: max by (job) (mdcluster_has_writer) == 0
         for: 1m

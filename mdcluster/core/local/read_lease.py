@@ -1,0 +1,242 @@
+"""Read leases: how long a spectator may serve reads from an array.
+
+No commit waits for a spectator, so it may be reading a member that the others have dropped.
+Heartbeats do not rule that out: they also come from a deposed writer, and past a lost commit.
+
+* The spectator asks the writer for an array's committed state, as the dry run of an empty change,
+  which every release answers. It asks only a writer that has held a lease in this term.
+* Each in-sync member in the answer may be read for `read_lease_ms` from when the query was sent.
+* An array's lease ends with that of the first member that md may be reading here. A commit that
+  adds such a member, or starts the array, is applied only once that member is confirmed.
+* The kernel blocks reads by failing every member, so the state is applied again afterwards.
+"""
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from mdcluster.core.effects import AllowReads
+from mdcluster.core.env import TimerKey
+from mdcluster.core.ledger import gone_at
+from mdcluster.core.messages import Advice, ApplyEntry, Consult
+from mdcluster.core.model import ZERO, ArrayId, ArrayState, DeviceId, Entry, MarkMembers, NodeId
+from mdcluster.core.timing import Timing
+from mdcluster.core.waits import Cause, Wait
+
+if TYPE_CHECKING:
+    from mdcluster.core.node import Node
+
+TIMER = "reads"
+QUERIES_MAX = 8
+"""Per heartbeat, so that a spectator with many arrays does not keep the writer busy."""
+
+Source = tuple[DeviceId, int]
+"""An in-sync member and its role."""
+
+
+def read_lease_ms(timing: Timing, arrays: int) -> int:
+    """The bound on stale reads: a renewal interval, two elections and one round of queries."""
+    return 4 * timing.election_max_ms + arrays // QUERIES_MAX * timing.heartbeat_ms
+
+
+def sources_of(state: object) -> frozenset[Source]:
+    """The members that a spectator reads in this state; none if it does not run the array."""
+    if not isinstance(state, ArrayState) or not state.running or state.exclusive:
+        return frozenset()
+    return frozenset((member.device, member.role) for member in state.in_sync)
+
+
+@dataclass(slots=True)
+class _Lease:
+    entry: Entry | None = None  # the newest that was passed on to the replica
+    deferred: tuple[NodeId, ApplyEntry] | None = None
+    sources: frozenset[Source] = frozenset()  # md may be reading any of these
+    revoked: bool = False  # inherited or being stopped: no reads until a commit is applied
+    confirmed_until_ms: dict[Source, int] = field(default_factory=dict)
+    queries: dict[str, int] = field(default_factory=dict)  # by ID, the end of the lease asked for
+    asked_ms: int = -1
+    renew_ms: int = 0
+    until_ms: int | None = None  # as the driver was told last
+    restore: bool = False  # reads were blocked: md needs its members again
+    restoring: bool = False
+
+
+class ReadLeases:
+    """Does nothing unless the daemon was started as a spectator."""
+
+    def __init__(self, node: "Node", *, spectator: bool, start: int) -> None:
+        self._node = node
+        self._env = node.env
+        self._spectator = spectator
+        self._prefix = f"{node.me.boot_id}:{start}:read:"
+        self._serial = 0
+        self._budget = QUERIES_MAX
+        self._granted_term = 0
+        self._leases: dict[ArrayId, _Lease] = {}
+
+    def start(self) -> None:
+        """Nothing is known of the members that an inherited array reads."""
+        for array in sorted(self._node.replica.inherited) if self._spectator else ():
+            self._lease_of(array).revoked = True
+            self._update(array)
+
+    def _lease_of(self, array: ArrayId) -> _Lease:
+        if not self._leases:
+            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
+        return self._leases.setdefault(array, _Lease())
+
+    # --- commits -------------------------------------------------------------------------
+
+    def on_apply(self, writer: NodeId, msg: ApplyEntry) -> None:
+        """Pass a commit on to the replica, now or once its new members are confirmed."""
+        entry = msg.entry
+        if not self._spectator or not isinstance(entry.state, ArrayState):
+            self._node.replica.on_apply(writer, msg)
+            return
+        array = entry.state.uuid
+        lease = self._lease_of(array)
+        if lease.entry is not None and entry.stamp <= lease.entry.stamp:
+            self._node.replica.on_apply(writer, msg)
+            return
+        if lease.deferred is None or lease.deferred[1].entry.stamp <= entry.stamp:
+            lease.deferred, lease.renew_ms = (writer, msg), 0
+        self._admit(array)
+        if lease.deferred is not None:
+            self._query(array)
+
+    def _admit(self, array: ArrayId) -> None:
+        lease = self._leases[array]
+        if lease.deferred is None:
+            return
+        writer, msg = lease.deferred
+        wanted = sources_of(msg.entry.state)
+        new = wanted - lease.sources
+        if new and not self._until_ms(lease, new):
+            return
+        lease.deferred, lease.entry = None, msg.entry
+        lease.revoked |= bool(lease.sources) and not wanted
+        lease.sources |= wanted
+        self._update(array)
+        self._node.replica.on_apply(writer, msg)
+
+    def on_applied(self, entry: Entry) -> None:
+        array = ArrayId(entry.key)
+        lease = self._leases.get(array)
+        if lease is None or lease.entry is None or lease.entry.stamp != entry.stamp:
+            return
+        lease.sources, lease.revoked, lease.restoring = sources_of(entry.state), False, False
+        lease.restore &= bool(lease.sources)
+        self._update(array)
+
+    # --- queries -------------------------------------------------------------------------
+
+    def on_grant(self, term: int) -> None:
+        """Only a writer with a lease grants I/O leases, and it steps down when that lease ends."""
+        self._granted_term = term
+
+    def _writer(self) -> NodeId | None:
+        election = self._node.election
+        leased = election.has_lease or self._granted_term == self._node.ledger.term
+        return self._node.known_writer() if leased else None
+
+    def on_timer(self, _: TimerKey) -> None:
+        self._budget = QUERIES_MAX
+        for array, lease in sorted(self._leases.items(), key=lambda item: item[1].asked_ms):
+            if self._is_gone(array, lease):
+                del self._leases[array]
+                continue
+            self._update(array)
+            if (lease.sources or lease.deferred) and self._env.now_ms >= lease.renew_ms:
+                self._query(array)
+        if self._leases:
+            self._env.after((TIMER,), self._env.timing.heartbeat_ms)
+
+    def _is_gone(self, array: ArrayId, lease: _Lease) -> bool:
+        newest = lease.deferred[1].entry if lease.deferred else lease.entry
+        void = (newest.stamp if newest else ZERO) <= gone_at(self._node.ledger.cluster, array)
+        return void and self._node.replica.is_gone(array)
+
+    def _query(self, array: ArrayId) -> None:
+        lease, writer = self._leases[array], self._writer()
+        if writer is None or not self._budget:
+            return
+        self._budget -= 1
+        self._serial += 1
+        now_ms, timing = self._env.now_ms, self._env.timing
+        # One heartbeat to notice the end of the lease, and one for the driver to act on it.
+        usable_ms = timing.shrink(self._bound_ms) - 2 * timing.heartbeat_ms
+        query = f"{self._prefix}{self._serial}:{array}"
+        lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
+        lease.queries[query], lease.asked_ms = now_ms + usable_ms, now_ms
+        consult = Consult(self._node.ledger.term, query, (MarkMembers(array),), False)
+        self._env.send(writer, consult, urgent=True)
+
+    @property
+    def _bound_ms(self) -> int:
+        return read_lease_ms(self._env.timing, len(self._leases))
+
+    def on_advice(self, msg: Advice) -> None:
+        array = ArrayId(msg.proposal.rpartition(":")[2])
+        lease = self._leases.get(array)
+        if lease is None or msg.plan is None or msg.proposal not in lease.queries:
+            return
+        end_ms, now_ms = lease.queries.pop(msg.proposal), self._env.now_ms
+        confirmed = {s: at_ms for s, at_ms in lease.confirmed_until_ms.items() if at_ms > now_ms}
+        for outlook in msg.plan.outlooks:
+            for source in sources_of(outlook.before):
+                confirmed[source] = max(end_ms, confirmed.get(source, 0))
+        lease.confirmed_until_ms = confirmed
+        self._admit(array)
+        self._update(array)
+        if lease.deferred is None:
+            lease.renew_ms = lease.asked_ms + self._env.timing.election_max_ms // 2
+
+    # --- the lease -----------------------------------------------------------------------
+
+    def _until_ms(self, lease: _Lease, sources: frozenset[Source]) -> int:
+        """Until when all of these may be read; 0 if not now."""
+        until_ms = min((lease.confirmed_until_ms.get(source, 0) for source in sources), default=0)
+        return until_ms if until_ms > self._env.now_ms else 0
+
+    def _update(self, array: ArrayId) -> None:
+        lease = self._leases[array]
+        until_ms = 0 if lease.revoked else self._until_ms(lease, lease.sources)
+        if until_ms != lease.until_ms and (lease.sources or lease.revoked):
+            self._env.emit(AllowReads(array, until_ms))
+            if not until_ms:
+                lease.restore = True
+                self._env.notify("reads_blocked", array=array)
+            elif lease.restore and not lease.until_ms:
+                self._env.notify("reads_resumed", array=array)
+            lease.until_ms = until_ms
+        replica = self._node.replica
+        if until_ms and lease.restore and lease.entry and not replica.is_applying(array):
+            lease.restore, lease.restoring = False, True
+            replica.apply_again(lease.entry)
+
+    def waiting(self) -> list[Wait]:
+        """The arrays that this spectator should serve, and does not."""
+        return [
+            Wait(array, Cause.LEASE, *self._explain(array, lease))
+            for array, lease in sorted(self._leases.items())
+            if self._is_blocked(lease) and array not in self._node.departures.left
+        ]
+
+    def _is_blocked(self, lease: _Lease) -> bool:
+        if not lease.sources and not lease.revoked:
+            return lease.deferred is not None
+        return lease.restore or lease.restoring or (lease.until_ms or 0) <= self._env.now_ms
+
+    def _explain(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
+        """Text, by, ends."""
+        me, writer = (self._env.name,), self._writer()
+        text = f"reads fail on spectator {self._env.name}"
+        if problem := self._node.replica.problems.get(array):
+            return f"{text}: it cannot apply a change: {problem}", me, "this problem is fixed"
+        if lease.revoked and lease.entry and not sources_of(lease.entry.state):
+            text += ": the array was stopped or made exclusive"
+            return text, me, "the array is unmounted and closed on this node"
+        if writer is None:
+            text += ": it hears no writer with a quorum, so its data may be out of date"
+            return text, (), "this node has reached the writer and caught up"
+        text += ": it has not caught up with the writer, so its data may be out of date"
+        return text, (self._env.name_of(writer),), "this node has applied the latest commit"
