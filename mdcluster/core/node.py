@@ -204,7 +204,8 @@ class Node:
         self.keeper.degraded_wait_ms = degraded_wait_ms
         self._inherit(frozenset(inherited))
         self._handlers = routes.event_handlers(self)
-        self._messages = routes.message_handlers(self) | {Advice: self.on_advice}
+        self._messages = routes.message_handlers(self)
+        self._messages[Advice] = self.on_advice
         self._timers = routes.timer_handlers(self) | {READS_TIMER: self.read_leases.on_timer}
 
     def _compose(self) -> None:
