@@ -371,6 +371,8 @@ def could_be_ours(path: str) -> str:
         return f"{path} is a member of array {seen.superblock.set_name} of a cluster"
     if seen.superblock is None and seen.header is not None:
         return f"{path} has mdcluster metadata"
+    if seen.witness:
+        return f"{path} is the quorum disk of a cluster"
     if seen.nonce is not None:
         return f"{path} has been claimed by a cluster"
     return ""

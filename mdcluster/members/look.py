@@ -20,7 +20,7 @@ from mdcluster.members.nonceblock import (
     read_nonce,
     was_used_since,
 )
-from mdcluster.members.signatures import contents
+from mdcluster.members.signatures import contents, witness_id
 from mdcluster.metadata.cluster_area import Header
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import (
@@ -63,6 +63,7 @@ class Look:
     everywhere: str = ""
     block_bytes: int = 512
     other_cluster: str = ""
+    witness: str = ""  # its ID, if it is a quorum disk
     device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -162,6 +163,7 @@ def look(path: str, *, probe: bool = True) -> Look:
             used_since = was_used_since(device, nonce)
             foreign = contents(device) if probe and not in_md and member.superblock is None else ""
             block_bytes = device.block_bytes
+            witness = witness_id(device) if not in_md and member.superblock is None else ""
     except MembersError as error:
         return Look(path, problem=str(error))
     except MetadataError as error:
@@ -177,6 +179,7 @@ def look(path: str, *, probe: bool = True) -> Look:
         in_md,
         foreign,
         block_bytes=block_bytes,
+        witness=witness,
     )
 
 

@@ -120,7 +120,15 @@ class Members:
         raise MembersError("the cluster has not been bootstrapped yet; start all voters")
 
     def _annotate(self, seen: Look) -> Look:
-        owner = other_cluster(seen, self._cluster_uuid())
+        ours = self._cluster_uuid()
+        witness = self._cluster().witness if seen.witness and ours else None
+        if witness is not None and witness.id == seen.witness:
+            return replace(
+                seen,
+                problem=f"{seen.path} is the quorum disk of this cluster; to reuse it, first "
+                "change [quorum] on all nodes and run mdcadm --reload",
+            )
+        owner = other_cluster(seen, ours)
         return replace(seen, other_cluster=owner) if owner else seen
 
     def _if_ours(self, path: str, write: Callable[[], T]) -> T:

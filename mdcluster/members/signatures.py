@@ -8,6 +8,7 @@ import os
 from contextlib import ExitStack
 from functools import cache
 from typing import Final
+from uuid import UUID
 
 from mdcluster.metadata.device import DeviceReader
 
@@ -15,6 +16,9 @@ LIBRARY = "libblkid.so.1"
 _SUBLKS_TYPE, _SUBLKS_USAGE, _SUBLKS_BADCSUM = 1 << 5, 1 << 7, 1 << 10
 _PARTS_FORCE_GPT: Final = 1 << 1
 _FOUND_MAX: Final = 16
+
+_QUORUM_MAGIC: Final = b"MDCLQDSK"
+_QUORUM_ID: Final = slice(48, 64)  # docs/FORMAT.md
 
 _NAMES: Final = {
     "LVM2_member": "an LVM physical volume",
@@ -33,7 +37,7 @@ _NAMES: Final = {
 _MAGICS: Final = (
     # Unknown to libblkid.
     ("an SBD header", 0, b"SBD_SBD_"),
-    ("an mdcluster quorum disk", 0, b"MDCLQDSK"),
+    ("an mdcluster quorum disk", 0, _QUORUM_MAGIC),
     # libblkid ignores these when other fields are damaged, though they may still be repaired.
     ("an xfs file system", 0, b"XFSB"),
     ("an LVM physical volume", 512, b"LABELONE"),
@@ -58,6 +62,12 @@ def contents(device: DeviceReader) -> str:
         return " and ".join(probe(device.path).values()) or own
     except OSError as error:
         return own or f"unknown data (the signature check failed: {error.strerror or error})"
+
+
+def witness_id(device: DeviceReader) -> str:
+    """The ID of a quorum disk; '' for any other device."""
+    head = device.read(0, _QUORUM_ID.stop) if device.size_bytes >= _QUORUM_ID.stop else b""
+    return str(UUID(bytes=head[_QUORUM_ID])) if head.startswith(_QUORUM_MAGIC) else ""
 
 
 def probe(path: str) -> dict[str, str]:
