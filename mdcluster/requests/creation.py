@@ -19,6 +19,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.creation import taken
+from mdcluster.core.rules.geometry import copy_orders
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.devnames import plain_name
 from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
@@ -38,6 +39,7 @@ from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.build import Looks, NewUuid, Wish, look_at, wants_bitmap
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import shown, uuid_in
+from mdcluster.requests.stale import roles_to_recover
 
 
 def create_over(
@@ -56,7 +58,9 @@ def create_over(
         )
     try:
         # Unconfirmed, this always raises: the reused member has a superblock.
-        wish = create(args, looks, [state for state in arrays if state is not old], now_s)
+        wish = create(
+            args, looks, [state for state in arrays if state is not old], now_s, replaces=old
+        )
     except RequestError as error:
         if error.refusal.code != Code.NEEDS_CONFIRMATION:
             raise
@@ -71,6 +75,7 @@ def create(
     arrays: Sequence[ArrayState],
     now_s: int,
     new_uuid: NewUuid = uuid4,
+    replaces: ArrayState | None = None,
 ) -> Wish:
     """The change that makes the array; RequestError says why it cannot be made."""
     name, force = plain_name(args.name), args.force or args.run
@@ -96,6 +101,9 @@ def create(
         problem = _or_unlike(problem, present, plan)
     if problem:
         raise RequestError(prefixed(f"cannot create {name}", problem))
+    orders = copy_orders(args.level, layout, args.raid_disks)
+    recover = roles_to_recover(name, devices, orders, replaces, assume_clean=args.assume_clean)
+    members = tuple(replace(m, role=-1) if m.role in recover else m for m in members)
     change = CreateArray(
         array=array,
         name=name,
