@@ -404,6 +404,8 @@ class AdoptArray:
 
     paths: where the user saw each of `state.members`, in their order. events: the highest event
     count on them; the stamps of the array's commits are above it.
+
+    A stopped `state` is the other half of a forked array, and replaces it (rules/forks.py).
     """
 
     array: ArrayId

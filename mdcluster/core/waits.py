@@ -20,6 +20,7 @@ class Cause(StrEnum):
     ANSWER = "answer"  # a listed node has not answered the writer of this term
     FENCING = "fencing"  # a listed node is silent, and not known to be dead
     MEMBER = "member"  # a node cannot use a member
+    FORK = "fork"  # two halves of an array were each used without the other
     RUNNER = "runner"  # no node runs the array
     RELEASE = "release"  # an array is being given back
     HOLDS = "holds"  # a pass waits for nodes to hold their writes

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from mdcluster.core import model as m
 from mdcluster.core.rules.creation import create as create_state
+from mdcluster.core.rules.forks import half_of
 from tests.scenarios.hosts import Host
 from tests.scenarios.words import MIB
 
@@ -55,6 +56,12 @@ class Changes:
             paths=tuple(new.path for new in create.members),
             events=m.Stamp(int(term), int(seq)).events,
         )
+
+    def change_keep_half(self, array, *devices):
+        """keep-half r0 d1: these members, with the commit that the first of them holds."""
+        entry = self.world.disks[devices[0]].entry
+        half = half_of(entry.state, (entry.state.member(device) for device in devices))
+        return m.AdoptArray(array, half, tuple(f"/dev/{d}" for d in devices), entry.stamp.events)
 
     def change_release(self, array: str) -> m.Change:
         return m.ReleaseArray(m.ArrayId(array))

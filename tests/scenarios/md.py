@@ -76,6 +76,7 @@ class Md(Peer):
             else:
                 if not (disk.plain and entry.state.released):
                     disk.stamp, disk.plain, disk.nonce = entry.stamp, entry.state.released, b""
+                    disk.entry = entry
                 written.append(member.device)
         return ev.SuperblocksWritten(array, entry.stamp, tuple(written), tuple(failed))
 

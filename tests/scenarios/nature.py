@@ -3,7 +3,14 @@
 from dataclasses import replace
 
 from mdcluster.core import model as m
-from mdcluster.core.events import FenceAcked, Fenced, MemberFailed, Preempted, TimingChanged
+from mdcluster.core.events import (
+    FenceAcked,
+    Fenced,
+    MemberFailed,
+    PeerWaived,
+    Preempted,
+    TimingChanged,
+)
 from mdcluster.core.joint_timing import values_of
 from mdcluster.core.reservations import to_preempt
 from mdcluster.core.timing import Timing
@@ -244,6 +251,11 @@ class Nature:
     def do_preempted(self, name: str, disk: str) -> None:
         """preempted c d1: host c finds that a reservation locks it out."""
         self._live(name).event(Preempted(disk))
+
+    def do_continue_without(self, at, name):
+        """continue-without a b: node a is forced to go on alone, whatever the members show."""
+        host = self._live(at)
+        host.event(PeerWaived(self._host(name).node, host.core.ledger.term))
 
     def do_vouch(self, at: str, name: str) -> None:
         """vouch b a: at node b an administrator vouches that a is dead."""

@@ -35,6 +35,7 @@ class Disk:
     """A shared device: what the members' superblock and nonce say, and who can reach it."""
 
     stamp: Stamp = ZERO
+    entry: Entry | None = None  # the last commit written to it
     nonce: bytes = b""
     plain: bool = False  # a superblock without the guard bit: stock mdadm takes it
     fails_for: set[str] = field(default_factory=set)  # hosts; '*': for everybody

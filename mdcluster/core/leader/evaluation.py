@@ -48,6 +48,7 @@ from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.exclusive import start_refusal
+from mdcluster.core.rules.forks import is_switch
 from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import in_the_way
@@ -273,7 +274,9 @@ class Evaluation:
 
         If an array is adopted whose events its own stamps would not exceed: the next is above.
         """
-        if not isinstance(change, AdoptArray) or change.array in self._tracks():
+        if not isinstance(change, AdoptArray):
+            return 0
+        if change.array in self._tracks() and not is_switch(change):
             return 0
         if self._ledger.stamp(change.array).next(self._ledger.term).events > change.events:
             return 0

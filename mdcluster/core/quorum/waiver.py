@@ -43,6 +43,12 @@ class Waiver:
     def _covers(self, cluster: ClusterState) -> bool:
         return sole_peer(cluster, self._node.me.node) == self.peer
 
+    def _owns(self, term: int) -> bool:
+        """One node continues alone in even terms, the other in odd ones. If both were made to,
+        the higher term then prevails when they meet, as in any election."""
+        assert self.peer is not None
+        return term % 2 == (self._node.me.node > self.peer)
+
     def _is_over(self) -> bool:
         node = self._node
         track = node.commits.tracks.get(CLUSTER_KEY)
@@ -61,8 +67,10 @@ class Waiver:
         election, proxy = node.election, Life(peer, "")
         if self._covers(node.ledger.cluster):
             if election.role is Role.PRE_CANDIDATE:
+                if not self._owns(node.ledger.term + 1):
+                    node.ledger.enter(node.ledger.term + 1, None)
                 election.on_pre_vote_reply(proxy, PreVoteReply(node.ledger.term, True, ""))
-            if election.role is Role.CANDIDATE:
+            if election.role is Role.CANDIDATE and self._owns(node.ledger.term):
                 election.on_vote(proxy, Vote(node.ledger.term, True, "", (), ()))
             election.on_round_ack(peer, election.round)
         if election.is_writer:

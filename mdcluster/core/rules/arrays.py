@@ -80,6 +80,7 @@ from mdcluster.core.rules.adoption import adoption_problem, release, release_ref
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
 from mdcluster.core.rules.exclusive import displaced, settle_owners
+from mdcluster.core.rules.forks import is_switch, switch_half
 from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
 from mdcluster.core.rules.passes import (
     begin_pass,
@@ -169,6 +170,8 @@ def _create(state: ArrayState | None, change: CreateArray, context: _Context) ->
 
 
 def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> ArrayState | str:
+    if state is not None and is_switch(change):
+        return switch_half(state, change, context.others)
     known = context.others if state is None else (*context.others, state)
     problem = adoption_problem(change, known)
     return problem or _with_runners(change.state, context.runners)
@@ -406,7 +409,7 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
         recovery_sectors=0,
         by_bitmap=told,
         replacement=False,
-        left_at=context.projected,
+        left_at=max(member.left_at, context.projected),
         io_error=change.io_error,
     )
     if member.state is MemberState.IN_SYNC:

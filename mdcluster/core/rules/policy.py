@@ -56,7 +56,7 @@ _RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.NEEDS_SYNC
 
 POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.CreateArray: Policy.NONE,
-    model.AdoptArray: Policy.NONE,
+    model.AdoptArray: Policy.NEEDS_APPLIED,
     model.ReleaseArray: Policy.ALLOWED_IF_RELEASED,
     model.StartArray: Policy.RECORD_NOOP,
     model.StopArray: Policy.RECORD_NOOP | Policy.SAVES_CHECKPOINT,

@@ -1,0 +1,113 @@
+"""Forks: two halves of one array that were each used without the other. Pure.
+
+Every member stores the last commit that reached it. `Member.left_at` grows with each failure and
+survives a re-add, and a device number is never used twice. So a later state of the same history
+knows every failure and removal in an earlier one, and a state that does not is of another history.
+docs/adr/0024-forks.md has the argument.
+"""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from mdcluster.core.model import ZERO, AdoptArray, ArrayState, Entry, Member, MemberState
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.snapshots import in_the_way
+from mdcluster.core.rules.statecheck import NUMBERS_MAX, validate
+
+
+def is_forked(other: Entry, current: Entry) -> bool:
+    """Whether the members of `other` may hold writes that the history of `current` never had.
+
+    False if either commit follows from the other, however long ago.
+    """
+    theirs, ours = other.state, current.state
+    if not (isinstance(theirs, ArrayState) and isinstance(ours, ArrayState)):
+        return False
+    if (theirs.uuid, theirs.created_s) != (ours.uuid, ours.created_s):
+        return False
+    if not _ran_apart(other, current):
+        return False
+    return other.stamp <= current.stamp or _ran_apart(current, other)
+
+
+def _ran_apart(one: Entry, other: Entry) -> bool:
+    """Whether `one` dropped a member that `other` has in sync, and `other` never heard of that."""
+    assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
+    for member in other.state.in_sync:
+        known = _listed(one.state, member)
+        if known is None:
+            dropped = member.number < one.state.next_number < NUMBERS_MAX
+        elif known.left_at == member.left_at == ZERO:
+            dropped = known.state is MemberState.FAULTY and not _follows(other, one)
+        else:
+            dropped = known.state is not MemberState.IN_SYNC and known.left_at > member.left_at
+        if dropped:
+            return True
+    return False
+
+
+def _follows(later: Entry, earlier: Entry) -> bool:
+    """For a failure right after --create, which leaves `left_at` at zero: whether `later` knows
+    the last proposal of `earlier`, or saw one of its members in that term."""
+    assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
+    knows = any(proposal in later.recent for proposal in earlier.recent[-1:])
+    listed = (_listed(later.state, member) for member in earlier.state.in_sync)
+    return any(knows or m.left_at.term >= earlier.stamp.term for m in listed if m is not None)
+
+
+def _listed(state: ArrayState, member: Member) -> Member | None:
+    return state.member(member.device) or state.former(member.device)
+
+
+def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
+    """A forked state as a stopped array of these members alone, without bitmap slots."""
+    may_differ = bool(state.slots) or state.resync_sectors is not None
+    return replace(
+        state,
+        members=tuple(members),
+        removed=(),
+        resync_sectors=0 if may_differ else None,
+        sync=None,
+        slots=(),
+        kept_slots=(),
+        running=(),
+        active=False,
+        readonly=False,
+        started_on=(),
+        stopped_on=(),
+        snapshot=None,
+    )
+
+
+def is_switch(change: AdoptArray) -> bool:
+    """Whether it adopts the other half of a known array; a plain array is adopted as started."""
+    return not change.state.active
+
+
+def switch_half(
+    state: ArrayState, change: AdoptArray, others: Iterable[ArrayState]
+) -> ArrayState | str:
+    """The array with the members and the shape of its other half, or why not."""
+    half, refused = change.state, f"cannot keep the other half of {state.name}"
+    if state.active or state.running:
+        cause = f"{refused} while the array is started"
+        return Reason(Code.BUSY, cause, f"run mdcadm --stop {state.name} first")
+    if state.snapshot is not None:
+        return in_the_way(state.snapshot)
+    fits = half.uuid == state.uuid and len(change.paths) == len(half.members)
+    if state.released or not fits or validate(half) or half != half_of(half, half.in_sync):
+        return Reason(Code.INVALID, f"{refused}: the request does not describe one")
+    if all(half.member(member.device) for member in state.in_sync):
+        return Reason(Code.CONFLICT, f"{refused}: the array already consists of those members")
+    for other in others:
+        if taken := next((m.device for m in half.members if other.member(m.device)), None):
+            return Reason(Code.CONFLICT, f"{refused}: {taken} is a member of {other.name}")
+    return replace(
+        half,
+        name=state.name,
+        exclusive=state.exclusive,
+        paused_s=state.paused_s,
+        last_serial=state.last_serial,
+        stays=max(state.stays, half.stays),
+        next_number=max(state.next_number, half.next_number),
+    )

@@ -1,0 +1,28 @@
+"""The simulator's administrator never forks an array, so a scenario has to catch these bugs."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.rules.forks import switch_half
+from tests.scenarios.runner import Runner
+from tests.scenarios.script import ScenarioError
+
+
+def ignores_users(state, change, others):
+    return switch_half(replace(state, active=False, running=()), change, others)
+
+
+BUGS = {
+    "both_continue_in_one_term": ("quorum.waiver.Waiver._owns", lambda *_: True),
+    "half_is_switched_while_in_use": ("rules.arrays.switch_half", ignores_users),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bug_is_caught(name, monkeypatch):
+    rule, bug = BUGS[name]
+    monkeypatch.setattr(f"mdcluster.core.{rule}", bug)
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("fork.txt")).run()
