@@ -6,6 +6,7 @@ Source of the frame around each superblock: mdadm 4.2 Examine.c, super1.c (brief
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
 from glob import iglob
 from itertools import islice
 from pathlib import Path
@@ -65,8 +66,10 @@ def run(command: Command, output: Output) -> int:
             raise UsageError("No devices to examine")
         paths = _all_devices(command.given.get("config"))
     members = [scan.read_member(path, with_rings=False) for path in paths]
+    forks = _forks(members)
     if command.has("json"):
-        return _report(members, command, output)
+        found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
+        return _report(found, command, output)
     code = 0
     # ARRAY lines group their members, so one program has to see them all.
     for batch in [members] if command.brief else [[member] for member in members]:
@@ -80,7 +83,18 @@ def run(command: Command, output: Output) -> int:
             handed = _report([one for one in batch if one not in theirs], command, output)
             handed |= bool(theirs) and not command.brief
         code |= handed
+    for (fork,) in forks.values():
+        output.error(str(fork))
     return code
+
+
+def _forks(members: list[scan.Member]) -> dict[str, tuple[MetadataError]]:
+    """By path. One member alone cannot show a fork."""
+    if sum(m.superblock is not None and m.superblock.guarded for m in members) < 2:
+        return {}
+    from mdcluster.tools.inspection.forks import forks_among  # noqa: PLC0415 - slow to import
+
+    return {fork.where.path: (fork,) for fork in forks_among(members)}
 
 
 def _for_mdadm(member: scan.Member, command: Command) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from mdcluster.errors import MdclusterError
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.scan import MAX_DEVICES, Scan, scan
 from mdcluster.texts import printable
@@ -22,6 +23,8 @@ from mdcluster.tools.inspection import compare as inspect_compare
 from mdcluster.tools.inspection import quorum as inspect_quorum
 from mdcluster.tools.inspection import verify as inspect_verify
 from mdcluster.tools.inspection import views as inspect_views
+from mdcluster.tools.inspection.extract import extract
+from mdcluster.tools.inspection.forks import forks_among
 from mdcluster.tools.inspection.report import Report, Section
 from mdcluster.tools.inspection.witness import add_quorum_disk, is_quorum_disk
 from mdcluster.tools.output import nobody_reads, ready_streams
@@ -89,6 +92,13 @@ VIEWS: Final = {
         rings=True,
     ),
 }
+EXTRACT: Final = View(
+    lambda _: Report(),
+    "the array's data, copied to a new image file; also of one half of a fork",
+    "mdcinspect extract --output=half.img /dev/sdc",
+    rings=True,
+)
+_COMMANDS: Final = VIEWS | {"extract": EXTRACT}
 _RULES: Final = (
     "Members are opened read-only; a running array is not disturbed. Metadata that\nchanges "
     "during a read is read again.\nExit codes: 0 fine, 1 damage found, 2 wrong usage or a device "
@@ -97,7 +107,7 @@ _RULES: Final = (
 
 
 def _parser() -> argparse.ArgumentParser:
-    views = "\n".join(f"  {name:<12} {view.text}" for name, view in VIEWS.items())
+    views = "\n".join(f"  {name:<12} {view.text}" for name, view in _COMMANDS.items())
     parser = argparse.ArgumentParser(
         prog="mdcinspect",
         description="Show the metadata on md members (devices or image files).",
@@ -106,13 +116,15 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--json", action="store_true", help="print one JSON object")
     subparsers = parser.add_subparsers(dest="view", required=True, metavar="VIEW")
-    for name, view in VIEWS.items():
+    for name, view in _COMMANDS.items():
         one = subparsers.add_parser(
             name,
             description=f"Show {view.text}.",
             epilog=_example(view),
             formatter_class=argparse.RawDescriptionHelpFormatter,
         )
+        if view is EXTRACT:
+            one.add_argument("--output", required=True, metavar="FILE", help="must not exist")
         one.add_argument("member", nargs="+", help="block device or image file")
         one.add_argument(
             "--json", action="store_true", default=argparse.SUPPRESS, help="print one JSON object"
@@ -137,11 +149,18 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(argv: Sequence[str] | None) -> int:
     parser = _parser()
     options = parser.parse_args(argv)
-    view = VIEWS[options.view]
+    view = _COMMANDS[options.view]
     most = RING_MEMBERS_MAX if view.rings else MAX_DEVICES
     if len(options.member) > most:
         parser.error(f"{len(options.member)} members, at most {most}")
-    report, problems = _look(view, options.member)
+    try:
+        if view is EXTRACT:
+            report, problems = extract(scan(options.member), options.output), []
+        else:
+            report, problems = _look(view, options.member)
+    except MdclusterError as error:
+        print(f"mdcinspect: {printable(str(error))}", file=sys.stderr)
+        return EXIT_UNUSABLE
     try:
         if options.json:
             _print_json(options.view, report, problems)
@@ -187,6 +206,7 @@ def _look_once(
     disks = [path for path in paths if view is VIEWS["quorum-disk"] and is_quorum_disk(path)]
     found = scan([path for path in paths if path not in disks], view.rings, known_at)
     report = view.make(found)
+    report.problems += forks_among(found.all_members)
     for path in disks:
         add_quorum_disk(report, path)
     return report, found.newest_at

@@ -103,7 +103,7 @@ class OverlapError(DamagedError):
 
 
 class ForkedError(DamagedError):
-    """Two states under one (term, seq), which there can never be."""
+    """Two histories of one array: halves that were used apart, or two states of one commit."""
 
     kind = "forked"
 

@@ -28,6 +28,7 @@ from mdcluster.metadata.superblock import (
     Superblock,
 )
 from mdcluster.tools.inspection import commits
+from mdcluster.tools.inspection.forks import forks_of
 
 CUT_SHORT: Final = "truncated: part of its data is missing"
 _IN_SYNC: Final = frozenset({"wins", "resyncing", "damaged"})
@@ -81,9 +82,11 @@ def standing(array: ArrayMembers) -> Standing:
     verdicts = {
         one.path: _by_commit(one, newest, firsts, array.least_at) for one in array.all_members
     }
+    forks = forks_of(array.all_members)
+    verdicts |= {path: Verdict(False, "forked", fork.what) for path, fork in forks.items()}
     absent = [Absent(m.device, m.role, m.state) for m in commits.missing_members(array, newest)]
-    problems = _outdated(array.all_members, verdicts)
-    return Standing(rule, newest, verdicts, tuple(absent), tuple(problems))
+    problems = (*forks.values(), *_outdated(array.all_members, verdicts))
+    return Standing(rule, newest, verdicts, tuple(absent), problems)
 
 
 def problems_of(found: Scan) -> list[MetadataError]:

@@ -1,0 +1,117 @@
+"""Members that hold the other half of a forked array (core/rules/forks.py). Nothing is written."""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from mdcluster.core.model import CLUSTER_KEY, ArrayState, DeviceId, Entry
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.forks import is_forked
+from mdcluster.members.errors import MembersError
+from mdcluster.members.look import Look
+from mdcluster.members.records import last_commit
+from mdcluster.members.registry import Registry
+from mdcluster.metadata.errors import DeviceError
+from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.superblock import ROLE_MAX, Superblock
+from mdcluster.workers import Workers
+
+
+@dataclass(frozen=True, slots=True)
+class ForkedMember:
+    """A device of the other half, and the last commit that it holds."""
+
+    seen: Look
+    device: DeviceId
+    commit: Entry
+
+
+def how_to_resolve(name: str) -> str:
+    return f"choose the half to keep: mdcadm --resolve-fork {name} --keep=MEMBER"
+
+
+def fork_reason(path: str, name: str) -> Reason:
+    cause = f"{name} is forked: {path} was used on its own and may hold writes that the array lacks"
+    return Reason(Code.CONFLICT, cause, how_to_resolve(name))
+
+
+def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:
+    """A cheap test that spares most members the reading of their rings."""
+    roles = dict(enumerate(superblock.dev_roles))
+    lacks_one = any(roles.get(member.number, ROLE_MAX + 1) > ROLE_MAX for member in state.in_sync)
+    return superblock.guarded and superblock.role <= ROLE_MAX and lacks_one
+
+
+def forked_commit(member: Member, current: Entry) -> Entry | None:
+    """The last commit on a member, if that gives it a role in another history than `current`."""
+    commit = last_commit(member)
+    if commit is None or not is_forked(commit, current):
+        return None
+    assert isinstance(commit.state, ArrayState)
+    itself = commit.state.member(DeviceId(str(member.device_uuid)))
+    return commit if itself is not None and itself.role >= 0 else None
+
+
+def read_forked_commit(path: str, current: Entry) -> Entry | None:
+    """As `forked_commit`. Blocking; DeviceError if unreadable rings leave the answer open."""
+    member = read_member(path)
+    commit = forked_commit(member, current)
+    records = (record for ring in member.rings for record in ring.records_of("array"))
+    complete = any(record.at == member.newest_at for record in records)
+    for problem in member.all_problems if commit is None and not complete else ():
+        if isinstance(problem, DeviceError):
+            raise problem
+    return commit
+
+
+def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> None:
+    """Before metadata is written to a known member. superblock: None if it is torn. Blocking."""
+    state = current.state
+    assert isinstance(state, ArrayState)
+    doubtful = superblock is None or may_be_forked(superblock, state)
+    if doubtful and read_forked_commit(path, current) is not None:
+        raise MembersError(fork_reason(path, state.name))
+
+
+class Forks:
+    """Compares the devices of this node with its newest entries."""
+
+    def __init__(
+        self,
+        registry: Registry,
+        workers: Workers,
+        deadline_ms: int,
+        entries: Callable[[], Mapping[str, Entry]],
+    ) -> None:
+        self._registry = registry
+        self._workers = workers
+        self._deadline_ms = deadline_ms
+        self.entries = entries
+
+    async def check(self, seen: Look) -> ForkedMember | None:
+        """The device as a member of another half, if it is one. MdclusterError: cannot tell."""
+        entries = self.entries()
+        current, cluster = entries.get(seen.array or ""), entries.get(CLUSTER_KEY)
+        if not (current and cluster and seen.superblock and seen.header and seen.device):
+            return None
+        state = current.state
+        assert isinstance(state, ArrayState)
+        ours = str(seen.header.cluster_uuid) == cluster.state.uuid
+        added_anew = seen.taken_for not in (None, seen.device) and any(
+            member.device == seen.taken_for for member in state.members
+        )
+        if not ours or added_anew or not may_be_forked(seen.superblock, state):
+            return None
+        read = partial(read_forked_commit, seen.path, current)
+        commit = await self._workers.run(seen.path, self._deadline_ms, read)
+        return commit and ForkedMember(seen, seen.device, commit)
+
+    async def refusal(self, seen: Look) -> str:
+        """Why a fork forbids using or overwriting the device, or ''. Raises as `check`."""
+        found = await self.check(seen)
+        return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
+
+    async def scan(self, states: Iterable[ArrayState]) -> tuple[Look, ...]:
+        """Every device that may be forked from these arrays; members in use are not read."""
+        idle = [m.device for s in states for m in s.members if m not in s.writable or not s.running]
+        return await self._registry.scan(only=idle)

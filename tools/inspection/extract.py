@@ -1,0 +1,90 @@
+"""``mdcinspect extract``: the data of a cluster's array, copied from its members to a new file."""
+
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
+from typing import Final
+
+from mdcluster.core.model import ArrayState
+from mdcluster.core.rules.geometry import shown_array_sectors, survives_without
+from mdcluster.errors import MdclusterError
+from mdcluster.md.raid import geometry_of
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.scan import Scan
+from mdcluster.metadata.superblock import SECTOR
+from mdcluster.tools.inspection.report import Report, Section
+from mdcluster.tools.inspection.standing import standing
+
+STEP_SECTORS: Final = 8192
+
+
+class ExtractError(MdclusterError):
+    """No image was made."""
+
+
+def extract(found: Scan, output: str) -> Report:
+    """Write the image; an unfinished one is removed. Raises MdclusterError."""
+    state, paths = _sources(found)
+    size_bytes = shown_array_sectors(state) * SECTOR
+    try:
+        image = os.fdopen(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
+    except OSError as error:
+        raise ExtractError(f"cannot create {output}: {error.strerror}; name a new file") from None
+    try:
+        with image:
+            for offset_bytes, data in _data(state, paths):
+                if data != bytes(len(data)):  # zeros stay holes
+                    image.seek(offset_bytes)
+                    image.write(data)
+            image.truncate(size_bytes)
+            image.flush()
+            os.fsync(image.fileno())
+    except BaseException as error:
+        os.unlink(output)
+        if isinstance(error, OSError):
+            raise ExtractError(f"cannot write {output}: {error.strerror}") from None
+        raise
+    members = sorted(paths.values())
+    text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
+    entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
+    return Report(sections=[Section(text)], data=[entry])
+
+
+def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
+    """The array as the newest commit on these members has it, and the paths of those in sync."""
+    for member in found.others:
+        raise ExtractError(str(member.problems[0]) if member.problems else member.path)
+    if len(found.arrays) != 1:
+        raise ExtractError("these are members of several arrays; name those of one")
+    (array,) = found.arrays
+    judged = standing(array)
+    if any(verdict.word == "forked" for verdict in judged.verdicts.values()):
+        raise ExtractError("the array is forked; name the members of one half (see compare)")
+    state = judged.newest.array if judged.newest else None
+    if state is None:
+        raise ExtractError("the members hold no readable commit; for a plain array use mdadm")
+    paths = {str(m.device_uuid): m.path for m in array.members if judged.verdicts[m.path].in_sync}
+    missing = [member.device for member in state.in_sync if member.device not in paths]
+    if not survives_without(state, *missing):
+        raise ExtractError(f"some data is only on {', '.join(missing)}; name more members")
+    return state, paths
+
+
+def _data(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
+    """From the first copy that is there, as md reads while copies may differ."""
+    geometry, end = geometry_of(state), shown_array_sectors(state)
+    with ExitStack() as stack:
+        sources = {
+            m.role: (stack.enter_context(DeviceReader(paths[m.device])), m.data_offset_sectors)
+            for m in state.in_sync
+            if m.device in paths
+        }
+        for lo in range(0, end, STEP_SECTORS):
+            for piece in geometry.pieces(lo, min(lo + STEP_SECTORS, end)):
+                copy = next(copy for copy in piece.copies if copy.role in sources)
+                reader, start = sources[copy.role]
+                at_bytes = (start + copy.offset_sectors) * SECTOR
+                yield (
+                    piece.lo_sectors * SECTOR,
+                    reader.read(at_bytes, piece.length_sectors * SECTOR),
+                )

@@ -1,0 +1,47 @@
+"""Forks among the members of a cluster's array, by the commits on them."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from mdcluster.core.model import ArrayState
+from mdcluster.members.forks import forked_commit
+from mdcluster.members.records import last_commit
+from mdcluster.metadata.errors import ForkedError, Where
+from mdcluster.metadata.scan import Member, read_member
+from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
+
+ADVICE: Final = "keep both, and choose one with mdcadm --resolve-fork"
+
+
+def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
+    """By path, the members of each half. members: of one array, read with their rings."""
+    commits = [(member, commit) for member in members if (commit := last_commit(member))]
+    if not commits:
+        return {}
+    newest = max((commit for _, commit in commits), key=lambda commit: commit.stamp)
+    assert isinstance(newest.state, ArrayState)
+    theirs = [member.path for member in members if forked_commit(member, newest)]
+    used = {member.device for member in newest.state.writable if member.role >= 0}
+    ours = [m.path for m in members if str(m.device_uuid) in used and m.path not in theirs]
+    return {
+        path: ForkedError(
+            Where(path, SUPER_OFFSET_BYTES),
+            f"the array is forked: this member and {', '.join(other)} went separate ways, and "
+            "each may hold writes that the other lacks",
+            ADVICE,
+        )
+        for half, other in ((ours, theirs), (theirs, ours))
+        for path in half
+        if other
+    }
+
+
+def forks_among(members: Sequence[Member]) -> Iterator[ForkedError]:
+    """Of members of any arrays. Their rings are read only where superblocks disagree on roles."""
+    arrays: dict[object, list[Member]] = {}
+    for member in members:
+        if member.superblock is not None and member.superblock.guarded:
+            arrays.setdefault(member.array_uuid, []).append(member)
+    for group in arrays.values():
+        if len({member.superblock and member.superblock.dev_roles for member in group}) > 1:
+            yield from forks_of([m if m.rings else read_member(m.path) for m in group]).values()
