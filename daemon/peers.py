@@ -122,6 +122,18 @@ class Peers:
         self._tell()
         self._say(dataclasses.replace(self._hello, voters_digest=file.digest()))
 
+    def refused_by(self, file: ClusterFile) -> set[str]:
+        """The peers with keys that a daemon started with this file would not let in."""
+        keys = {node.name: set(node.keys) for node in file.nodes}
+        peers = (*self._wanted, *self._departing.values())
+        return {x.name for x in peers if x.keys and keys.get(x.name, set()).isdisjoint(x.keys)}
+
+    def revoke(self, names: set[str]) -> None:
+        """Cut these peers off, as key=revoked does."""
+        self._departing = {name: x for name, x in self._departing.items() if name not in names}
+        self._wanted = [x for x in self._wanted if x.name not in names]
+        self._tell()
+
     async def stop(self) -> None:
         self._cancel()
         await self.mesh.stop()

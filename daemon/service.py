@@ -21,10 +21,11 @@ from pathlib import Path
 from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_cluster_file
 from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import StateLock, keep, load_or_create
-from mdcluster.config.keystore import load_key_pair
+from mdcluster.config.keystore import KeyPair, load_key_pair
 from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_id, group_warnings
 from mdcluster.control.server import ControlServer
+from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
 from mdcluster.core.events import (
     LimitsChanged,
@@ -53,6 +54,7 @@ from mdcluster.daemon.host import doubts
 from mdcluster.daemon.keys import plain_text_warnings
 from mdcluster.daemon.mdstat import MdstatCopy
 from mdcluster.daemon.peers import Peers
+from mdcluster.daemon.revocation import Revocations, rekeyed, revoked_in
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.timings import READ_AT_START, current_hello, starting_timing, with_live_timing
 from mdcluster.fence.build import check_names
@@ -119,6 +121,7 @@ class Service:
         self._runtime: Runtime | None = None
         self._peers: Peers | None = None
         self._hung_up = False  # by a signal that came during the start
+        self._reloads: set[asyncio.Task[None]] = set()
         self._quiet = True  # nothing this process sent to a device is under way
 
     async def run(self) -> BaseException | None:
@@ -148,8 +151,32 @@ class Service:
         self._hung_up = self._peers is None
         if self._hung_up:
             return
+        task = asyncio.create_task(self._reload_on_signal())
+        self._reloads.add(task)
+        task.add_done_callback(self._reloads.discard)
+
+    async def _reload_on_signal(self) -> None:
         with contextlib.suppress(ConfigError):
+            await self._prepare_reload()
             self.reload()
+
+    async def _prepare_reload(self) -> None:
+        """ConfigError if the keys that clusterips revokes cannot be revoked safely."""
+        try:
+            await self._revocations.make_safe(lambda: revoked_in(self._read_files()[1]))
+        except ConfigError as error:
+            _log_refusal(error)
+            raise
+
+    def _read_files(self) -> tuple[Settings, ClusterFile, NodeLine, KeyPair | None]:
+        place = self._place
+        settings = place.read_settings()
+        new = load_cluster_file(place.clusterips)
+        check_names(settings, (node.name for node in new.nodes))  # as the next start will
+        line = self._find_self(new)
+        self._refuse_to_cut_off(new, line)
+        key = load_key_pair(self._settings.paths.state_dir, line, place.clusterips)
+        return settings, new, line, key
 
     def reload(self) -> str:
         """Read clusterips, [resync] and [timing] again; returns what else takes a restart.
@@ -158,30 +185,25 @@ class Service:
         """
         place = self._place
         try:
-            settings = place.read_settings()
-            new = load_cluster_file(place.clusterips)
-            check_names(settings, (node.name for node in new.nodes))  # as the next start will
-            line = self._find_self(new)
-            self._refuse_to_cut_off(new, line)
-            key = load_key_pair(self._settings.paths.state_dir, line, place.clusterips)
+            settings, new, line, key = self._read_files()
             assert self._peers is not None
             self._peers.set_key(new, line, place.clusterips, key)
         except ConfigError as error:
-            for text in str(error).splitlines():
-                log.error("not reloaded: %s", text)
+            _log_refusal(error)
             raise
         others = _changed(self._settings, settings)
         self._settings = dataclasses.replace(self._settings, resync=settings.resync)
         self._place = dataclasses.replace(place, cluster_file=new, line=line)
         assert self._runtime is not None
         self._peers.change(new, line)
+        self._revocations.revoke(revoked_in(new) | rekeyed(place.cluster_file, new))
         self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
         self._witnesses.configure(settings.quorum)
         self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
         log.info("reloaded %s: %d nodes", place.clusterips, len(new.nodes))
-        notes = self._peers.departure_warnings()
+        notes = [*self._peers.departure_warnings(), *self._revocations.warnings()]
         if others:
             notes.append(f"restart this daemon to apply the changes to {', '.join(others)}")
         for note in notes:
@@ -272,6 +294,11 @@ class Service:
             ),
         )
         owned.push_async_callback(runtime.close)
+        self._driver = driver
+        self._revocations = Revocations(
+            settings.paths.state_dir, ViewCache(node, runtime), runtime.feed
+        )
+        node.env.names.update(self._revocations.listed_names(node.ledger.runners))
         self._peers = peers = self._peers_of(runtime, node, store)
         runtime.attach(peers.mesh, executor)
         self._attach_witnesses(owned, runtime, node)
@@ -283,6 +310,9 @@ class Service:
         start = store.memory.start.starts
         observe.tell("daemon_started", {"start": start, "version": VERSION})
         runtime.start()
+        self._revocations.revoke(revoked_in(self._place.cluster_file))
+        for text in self._revocations.warnings():
+            log.warning("%s", text)
         if self._hung_up:
             self.hang_up()
         self._forget_old_lease_later(runtime, start, lease_before_ms)
@@ -426,7 +456,11 @@ class Service:
             formed=runtime.formed,
         )
         self._observer.name(me.node, place.line.name)
-        met = self._observer.name
+
+        def met(peer: NodeId, name: str) -> None:
+            self._observer.name(peer, name)
+            self._revocations.connected(name)
+
         current = partial(current_hello, node)
         key = load_key_pair(self._settings.paths.state_dir, place.line, place.clusterips)
         peers = Peers(current(hello), place.cluster_file, place.line, runtime, node.view, met, key)
@@ -460,7 +494,8 @@ class Service:
             reload=self.reload,
             history=history.after,
             shown=mdstat.show,
-            with_mesh=peers.with_mesh,
+            with_mesh=self._with_mesh,
+            prepare_reload=self._prepare_reload,
             snapshots=LocalSnapshots(driver, members, view),
             version=VERSION,
         )
@@ -498,6 +533,11 @@ class Service:
         owned.callback(keeping.cancel)
         return mdstat
 
+    def _with_mesh(self, status: ClusterStatus) -> ClusterStatus:
+        assert self._peers is not None
+        status = self._peers.with_mesh(status)
+        return status._replace(warnings=(*status.warnings, *self._revocations.warnings()))
+
     def _spectators(self) -> frozenset[str]:
         return frozenset(line.name for line in self._place.cluster_file.nodes if line.spectator)
 
@@ -509,8 +549,12 @@ class Service:
         ended = asyncio.create_task(runtime.ended.wait())
         await asyncio.wait([asked, ended], return_when=asyncio.FIRST_COMPLETED)
         asked.cancel()
+        for task in self._reloads:
+            task.cancel()
         deadline_s = STOP_DEADLINE_S
         if not runtime.ended.is_set():
+            assert self._peers is not None
+            await self._revocations.before_stop(self._place.clusterips, self._peers, self._driver)
             deadline_s += shutdown_extra_ms(len(view().states)) / 1000
             runtime.feed(ShutdownAsked())
             await asyncio.wait([ended], timeout=deadline_s)
@@ -584,6 +628,11 @@ def _tell_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
         "reset this host unless mdclusterd is started again",
         names,
     )
+
+
+def _log_refusal(error: ConfigError) -> None:
+    for text in str(error).splitlines():
+        log.error("not reloaded: %s", text)
 
 
 def _core_lines(file: ClusterFile) -> tuple[Line, ...]:

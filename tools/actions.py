@@ -278,7 +278,7 @@ class Changer:
         return f"{device_of(array)} started" if self._dry_run else started_text(array, reply)
 
     def _reload(self) -> None:
-        reply = self._send(Verb.RELOAD, ReloadArgs(proposal()))
+        reply = self._send(Verb.RELOAD, ReloadArgs(proposal(), self._command.has("force")))
         rest = f"; {reply.text}" if reply.text and not self._dry_run else "."
         self._done(Verb.RELOAD, reply._replace(text=""), f"configuration reloaded{rest}")
 

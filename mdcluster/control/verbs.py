@@ -316,9 +316,10 @@ class ContinueArgs(NamedTuple):
 
 
 class ReloadArgs(NamedTuple):
-    """Configuration is read again."""
+    """Configuration is read again. force: revoke keys even if that may get this node fenced."""
 
     proposal: str
+    force: bool = False
 
 
 ChangeArgs = (

@@ -71,6 +71,13 @@ class LinesChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class KeysRevoked:
+    """The names of all nodes whose keys this node no longer accepts."""
+
+    names: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True)
 class TimingChanged:
     """The timings in this node's settings file were read again."""
 
@@ -356,6 +363,7 @@ Event = (
     | Received
     | Tick
     | LinesChanged
+    | KeysRevoked
     | LimitsChanged
     | TimingChanged
     | Asked

@@ -31,6 +31,7 @@ from mdcluster.control.verbs import (
     Managed,
     NoArgs,
     NodeArgs,
+    ReloadArgs,
     Verb,
     parse_args,
 )
@@ -91,6 +92,7 @@ class Surroundings:
 
     reload: reads the files, or raises why not; returns what else is to be done. history: what
     happened after this number. shown: returns when programs that look elsewhere see what is so now.
+    prepare_reload: returns when `reload` cannot get this node fenced, or raises why it could.
     """
 
     driver: MdDriver
@@ -103,6 +105,7 @@ class Surroundings:
     version: str = ""
     with_mesh: Callable[[ClusterStatus], ClusterStatus] = lambda status: status
     snapshots: LocalSnapshots | None = None
+    prepare_reload: Callable[[], Awaitable[None]] | None = None
 
 
 class Handler:
@@ -393,16 +396,18 @@ class Handler:
                 self._fence_ack(args, sink)
             elif isinstance(args, ContinueArgs):
                 await self._continue_without(args, sink)
-            elif verb is Verb.RELOAD:
-                self._reload(sink)
+            elif isinstance(args, ReloadArgs):
+                await self._reload(args, sink)
             else:
                 await self._change(verb, args, args.proposal, sink)
         except MdclusterError as error:
             observe.tell("refused", {**facts, "why": str(error)})
             raise
 
-    def _reload(self, sink: ReplySink) -> None:
+    async def _reload(self, args: ReloadArgs, sink: ReplySink) -> None:
         try:
+            if self._around.prepare_reload and not args.force:
+                await self._around.prepare_reload()
             sink.done(self._around.reload())
         except MdclusterError as error:
             raise RequestError(f"not reloaded: {error}") from None

@@ -5,7 +5,14 @@ from functools import partial
 
 import pytest
 
-from mdcluster.core.events import LinesChanged, PersistFailed, PersistRecovered, WitnessAccessed
+from mdcluster.core.events import (
+    KeysRevoked,
+    LinesChanged,
+    PersistFailed,
+    PersistRecovered,
+    WitnessAccessed,
+)
+from mdcluster.core.leader import keeper
 from mdcluster.core.model import FailMember
 from mdcluster.core.quorum import reconfigure
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -168,6 +175,19 @@ def retired_behind_its_back(scene):
     scene.expect(absent.store.promise.term == scene.first.gate[0], "it starts no campaign")
 
 
+def revoked_while_the_writer_restarts(scene):
+    revoked = scene.others[0]
+    scene.isolate(revoked)
+    scene.first.deliver(KeysRevoked(frozenset({revoked.name})))
+    yield 1
+    scene.first.crash()
+    yield 3
+    scene.expect(scene.writer() is None, "the revoked node is not elected")
+    scene.first.boot()
+    yield 3
+    scene.expect(scene.writer() is scene.first, "the trusted node continues")
+
+
 def waived_peer_returns_and_is_cut_off(scene):
     waives(scene.run)
     scene.first.crash()
@@ -267,6 +287,11 @@ BUGS = {
     "a_retired_witness_invites_campaigns": Planted(
         ((WitnessVoter, "_is_outvoted", lambda *_: False),),
         mix_of(retired_behind_its_back, hosts=3, setup=lambda run: with_witness(run, True)),
+        "(9)",
+    ),
+    "a_revoked_node_keeps_its_vote": Planted(
+        ((keeper, "next_unbinding", lambda *_: None),),
+        mix_of(revoked_while_the_writer_restarts),
         "(9)",
     ),
     "waiver_outlasts_the_return": Planted(

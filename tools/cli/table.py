@@ -125,7 +125,9 @@ _OWN_REPORTS: Final = (
 
 _OWN_CHANGES: Final = (
     Option("reload", "reload clusterips, [resync] and [timing]", kind=Kind.LONE,
-           forces=Mode.MISC, standing=_OWN),
+           forces=Mode.MISC, standing=_OWN,
+           why="--force revokes the key of a writer that keeps its role, and may then fence this "
+           "node"),
     Option("adopt", "convert a stopped mdadm array; list all active members", kind=Kind.ACTION,
            forces=Mode.MISC, standing=_OWN,
            why="--force takes over the array of a lost cluster: data is corrupted if any of its "

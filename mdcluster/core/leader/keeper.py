@@ -12,7 +12,8 @@ Rules of this file:
   come later than its hosts;
 * a size that changes is settled once every node has the new one, before any pass begins;
 * the voter set follows clusterips once a quorum of nodes has read the same file, one voter
-  at a time.
+  at a time;
+* a revoked voter that the witness could elect loses its vote at once, and is not bound again.
 """
 
 from collections.abc import Callable, Iterable
@@ -59,6 +60,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import end_sectors, needs_sync, survives_without
+from mdcluster.core.rules.revocation import next_unbinding
 
 DEGRADED_WAIT_MS = 3000
 """How long a member may be missing on every node before an array starts without it."""
@@ -125,6 +127,7 @@ class Keeper:
         # Arrays with nothing to do until they, or the nodes, change.
         self._steady: dict[str, ArrayState] = {}
         self._steady_among: tuple[set[Life], ...] = ()
+        self._revoked: frozenset[str] = frozenset()
         self.stopping = False  # no new passes: the role is being handed over
 
     # --- a term begins and ends -----------------------------------------------------------
@@ -157,6 +160,9 @@ class Keeper:
         self._limits = limits
         for pass_ in self.passes.values():
             pass_.limit(limits)
+
+    def revoke(self, names: frozenset[str]) -> None:
+        self._revoked = names
 
     # --- every now and then ---------------------------------------------------------------
 
@@ -567,7 +573,11 @@ class Keeper:
         cluster = track.committed.state
         if not isinstance(cluster, ClusterState) or track.queue or track.ask:
             return
-        change = self._bind(cluster) or self._follow_file(cluster, lines, file_digest)
+        change = (
+            next_unbinding(cluster, self._revoked)
+            or self._bind(cluster)
+            or self._follow_file(cluster, lines, file_digest)
+        )
         if change is None:
             return
         self._commits.own(change)
@@ -585,7 +595,7 @@ class Keeper:
         names = self._env.names
         at_line = {name: node for node, name in names.items() if self._membership.alive(node)}
         for voter in cluster.voters:
-            node = at_line.get(voter.name)
+            node = None if voter.name in self._revoked else at_line.get(voter.name)
             if voter.node is None and node is not None and cluster.voter(node) is None:
                 return BindVoter(voter.name, node)
         return None
@@ -597,7 +607,8 @@ class Keeper:
 
         One without a line there cannot read it: a quorum of the others, if that is half of all.
         Then one of two can go; and a file that was cut short on one of three takes no vote. Nodes
-        that were never seen do not count: whoever comes before them is not to wait for them.
+        that were never seen do not count: whoever comes before them is not to wait for them. Nor
+        does the witness, which reads no file.
         """
         wanted = {x.name: x.priority for x in lines if not x.spectator}
         present = {v.name: v.priority for v in cluster.voters}
@@ -606,7 +617,8 @@ class Keeper:
         agree = {n for n, p in self._membership.peers.items() if p.file_digest == file_digest}
         agree.add(self._env.me.node)
         named = {x.name for x in lines}
-        stay = replace(cluster, voters=tuple(v for v in cluster.voters if v.name in named))
+        staying = tuple(v for v in cluster.voters if v.name in named)
+        stay = replace(cluster, voters=staying, witness=None)
         bound = [v.node for v in cluster.voters if v.node is not None]
         half = 2 * sum(node in agree for node in bound) >= len(bound)
         if not (half and is_quorum(stay, agree, self._env.names)):
@@ -630,6 +642,7 @@ class Keeper:
             for v in cluster.voters
             if v.node not in (None, self._env.me.node)
             and self._membership.alive(v.node)
+            and v.name not in self._revoked
             and (among is None or v.node in among)
         ]
         best = max(others, key=lambda v: (v.priority, v.name), default=None)

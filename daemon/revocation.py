@@ -1,0 +1,213 @@
+"""Cutting off a node whose key is revoked, in an order that keeps the trusted nodes running.
+
+The revoked node does not know, and takes the lost link for a failure of this node. If it is the
+writer, or can become it, it fences this node. So the writer role moves first, then the link is cut,
+and then the core takes the vote (core/rules/revocation.py).
+"""
+
+import asyncio
+import json
+import logging
+import os
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.config.clusterips import ClusterFile, load_cluster_file
+from mdcluster.config.errors import ConfigError
+from mdcluster.core.events import Asked, Event, KeysRevoked
+from mdcluster.core.model import HandOver, Life, NodeId
+from mdcluster.core.rules.revocation import electable, have_quorum
+from mdcluster.core.rules.witness import next_step
+from mdcluster.core.view import NodeView
+from mdcluster.daemon.peers import Peers
+from mdcluster.errors import MdclusterError
+from mdcluster.files import read_bounded, sync_dir
+from mdcluster.md.driver import MdDriver
+from mdcluster.requests.views import names_of
+
+log = logging.getLogger(__name__)
+
+TRANSFER_S = 10.0
+"""How long the writer role may take to move. It covers an election if the writer has just died."""
+UNBIND_S = 5.0
+POLL_S = 0.1
+NAMES_FILE = "revoked.json"
+"""In the state directory. The journal does not name an unbound node, and fencing needs the name."""
+NAMES_MAX_BYTES = 1 << 16
+
+
+class Revocations:
+    """The peers that this daemon has cut off by their keys."""
+
+    def __init__(
+        self, state_dir: Path, view: Callable[[], NodeView], feed: Callable[[Event], None]
+    ) -> None:
+        self._path = state_dir / NAMES_FILE
+        self._view, self._feed = view, feed
+        self._revoked: frozenset[str] = frozenset()
+        self._names = _load_names(self._path)
+
+    def listed_names(self, runners: Iterable[Life]) -> dict[NodeId, str]:
+        """The names of revoked nodes that still have to be fenced."""
+        return {life.node: self._names[life.node] for life in runners if life.node in self._names}
+
+    def revoke(self, names: set[str]) -> None:
+        """These peers have been cut off. Each counts as revoked until it connects again."""
+        if names <= self._revoked:
+            return
+        self._revoked |= names
+        nodes = {n: name for n, name in names_of(self._view()).items() if name in self._revoked}
+        if nodes != self._names:
+            self._names = nodes
+            _save_names(self._path, nodes)
+        self._feed(KeysRevoked(self._revoked))
+
+    def connected(self, name: str) -> None:
+        if name in self._revoked:
+            self._revoked -= {name}
+            self._feed(KeysRevoked(self._revoked))
+
+    def warnings(self) -> list[str]:
+        view = self._view()
+        if view.role == "writer":
+            return []  # it is taking the vote
+        return [
+            f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
+            f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
+            "the witness"
+            for voter in electable(view.cluster, self._revoked)
+        ]
+
+    def _threatens(self, names: set[str]) -> bool:
+        """Whether one of these is a voter that could be the writer without this node."""
+        view = self._view()
+        others = {v.name for v in view.cluster.voters if v.node not in (None, view.me.node)}
+        return bool(others & names) and have_quorum(view.cluster, others)
+
+    async def make_safe(self, names: Callable[[], set[str]]) -> None:
+        """Return when these peers can be cut off. ConfigError, with the steps, if they cannot."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + TRANSFER_S
+        while self._threatens(revoked := names()):
+            view = self._view()
+            if not (problem := _problem(view, revoked)):
+                return
+            if loop.time() > deadline_s:
+                raise ConfigError(problem)
+            if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
+                proposal = f"revoke/{view.me.boot_id}/{view.term}"  # a repeat is a retry
+                self._feed(Asked(proposal, HandOver(view.me.node)))
+            await asyncio.sleep(POLL_S)
+
+    async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
+        """Revoke what the next start will refuse: that daemon cannot ask for the writer role."""
+        names = await _refused_at_start(clusterips, peers, driver)
+        if self._threatens(names):
+            log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
+            try:
+                await self.make_safe(lambda: names)
+            except ConfigError as error:
+                log.error("stopping without that: %s", error)
+                return
+            peers.revoke(names)
+            self.revoke(names)
+        await self._until_unbound()
+
+    async def _until_unbound(self) -> None:
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + UNBIND_S
+        while loop.time() < deadline_s:
+            view = self._view()
+            witness = view.cluster.witness
+            if view.role != "writer" or witness is None or not self._revoked:
+                return
+            # The witness's votes are adjusted once it has stored the unbinding.
+            adjusted = next_step(view.cluster, witness) == witness
+            if adjusted and not electable(view.cluster, self._revoked):
+                return
+            await asyncio.sleep(POLL_S)
+
+
+def revoked_in(file: ClusterFile) -> set[str]:
+    return {line.name for line in file.nodes if line.revoked}
+
+
+def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
+    """The nodes that the new file lists with none of their keys."""
+    before = {line.name: set(line.keys) for line in old.nodes if line.keys}
+    return {x.name for x in new.nodes if x.name in before and before[x.name].isdisjoint(x.keys)}
+
+
+async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
+    """A new key or a deleted line counts only if this node could be fenced while it is down.
+
+    Otherwise it may be part of a change for which all daemons are being stopped.
+    """
+    try:
+        file = load_cluster_file(clusterips)
+    except ConfigError:
+        return set()
+    refused = peers.refused_by(file) if file.keyed else set()
+    if refused - revoked_in(file) and await _leaves_arrays_running(driver):
+        return refused
+    return refused & revoked_in(file)
+
+
+async def _leaves_arrays_running(driver: MdDriver) -> bool:
+    for array in driver.arrays() if driver.outlives_daemon else ():
+        with suppress(MdclusterError):  # it has just been stopped, or md is late
+            if await driver.why_in_use(array):
+                return True
+    return False
+
+
+def _writer_name(view: NodeView) -> str:
+    return names_of(view).get(view.writer, "") if view.writer else ""
+
+
+def _problem(view: NodeView, revoked: set[str]) -> str:
+    """Why cutting these off now could get this node fenced; '' if it could not."""
+    linked = {name for node, name in view.names if node in view.up}
+    if not linked & revoked:
+        return ""
+    who, writer = ", ".join(sorted(linked & revoked)), _writer_name(view)
+    if writer in revoked:
+        cause = f"{writer} is the writer and has not given up the role"
+        step = "run mdcadm --transfer with the name of a trusted node"
+    elif not writer or (view.role == "writer" and not view.ready):
+        cause, step = "there is no writer", "wait until mdcadm --cluster shows a trusted writer"
+    elif electable(view.cluster, revoked) and not view.witness_usable:
+        cause, step = "this node cannot use the witness", "repair its access to the witness"
+    else:
+        return ""
+    return (
+        f"revoking the key of {who} now could get this node fenced: {cause}; {step}, or power "
+        f"{who} off, and reload again (docs/SECURITY.md)"
+    )
+
+
+def _load_names(path: Path) -> dict[NodeId, str]:
+    try:
+        names = json.loads(read_bounded(path, NAMES_MAX_BYTES))
+        if not isinstance(names, dict) or not all(isinstance(x, str) for x in names.values()):
+            raise ValueError("expected a JSON object of node names")
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, RecursionError) as error:
+        log.warning("ignoring %s: %s; a revoked node may be known by its UUID only", path, error)
+        return {}
+    return {NodeId(node): name for node, name in names.items()}
+
+
+def _save_names(path: Path, names: dict[NodeId, str]) -> None:
+    new = path.with_suffix(".new")
+    try:
+        with new.open("w", encoding="utf-8") as file:
+            file.write(json.dumps(names, indent=1, sort_keys=True) + "\n")
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(path)
+        sync_dir(path.parent)
+    except OSError as error:
+        log.warning("cannot write %s: %s; fence the revoked node before a restart", path, error)
