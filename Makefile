@@ -77,7 +77,7 @@ vm-bench: vm-tools $(READY) ## the figures of real kernels (KERNEL=6.1, ROUNDS=5
 	$(BIN)/python -m tests.vm.bench $(if $(KERNEL),--kernel $(KERNEL)) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 		$(addprefix --figure ,$(FIGURE)) $(addprefix --peers ,$(PEERS))
 
-vm-smoke: vm-tools $(READY) ## a few of them, other ones each time (VM_SEED=n: again)
+vm-smoke: vm-tools $(READY) ## a two-guest proof and a few other tests, drawn at random (VM_SEED=n: again)
 	$(IN_GUESTS) -q -m 'smoke and small' $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'smoke and not small' tests/vm
 

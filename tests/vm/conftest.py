@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.vm import smoke
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
@@ -34,8 +35,6 @@ LOG_LINES = 80
 SEED = os.environ.get("MDCLUSTER_VM_SEED", "") or str(random.randrange(1 << 32))
 ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
 """Of every proof, on every kernel; 0: one, on the kernels that its mark names."""
-SMOKE_PROOFS = 1
-"""How many proofs `make vm-smoke` draws: one takes a minute or two, all of them half an hour."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -65,7 +64,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     proofs = [item for item in items if "proof" in getattr(item, "fixturenames", ())]
     for item in proofs:
         item.add_marker(pytest.mark.proof)
-    for item in random.Random(SEED).sample(proofs, min(SMOKE_PROOFS, len(proofs))):
+    for item in smoke.draw([item for item in items if HERE in item.path.parents], SEED):
         item.add_marker(pytest.mark.smoke)
     missing = shutil.which(PROGRAM, path=TOOLS_PATH) is None
     for item in items:

@@ -40,14 +40,12 @@ def reached(lab: Lab, source: str, target: str) -> bool:
 # --- guests ----------------------------------------------------------------------------------
 
 
-@pytest.mark.smoke
 def test_a_stock_kernel_runs_with_the_checkout_and_its_python(lab: Lab) -> None:
     assert lab["node1"].run("uname -r").out == f"{lab.kernels[0].version}\n"
     assert lab["node2"].run("hostname").out == "node2\n"
     assert lab["node1"].run(["python", "-c", "import mdcluster, zmq; print('ok')"]).out == "ok\n"
 
 
-@pytest.mark.smoke
 def test_a_command_that_fails_is_named_with_its_guest_and_output(lab: Lab) -> None:
     with pytest.raises(CommandError, match=r"node1: `echo out; .*exit code 3 .*\nout\nerr"):
         lab["node1"].run("echo out; echo err >&2; exit 3")
@@ -151,7 +149,6 @@ def test_a_watchdog_that_is_not_fed_ends_the_guest(lab: Lab) -> None:
 # --- network ---------------------------------------------------------------------------------
 
 
-@pytest.mark.smoke
 def test_guests_reach_each_other_and_frames_are_counted(lab: Lab) -> None:
     before = lab.network.counts()
     assert reached(lab, "node1", "node2")
@@ -191,7 +188,6 @@ def test_cuts_stay_when_a_guest_is_started_again(lab: Lab) -> None:
 # --- disks -----------------------------------------------------------------------------------
 
 
-@pytest.mark.smoke
 def test_what_one_guest_writes_another_reads(lab: Lab) -> None:
     one, other = lab["node1"].disks["d1"], lab["node2"].disks["d1"]
     assert (one.path, other.path) == ("/dev/mapper/d1", "/dev/mapper/other")
@@ -273,7 +269,6 @@ def test_a_disk_that_loses_writes(lab: Lab) -> None:
 # --- fencing ---------------------------------------------------------------------------------
 
 
-@pytest.mark.smoke
 def test_the_fence_agent_answers_when_the_guest_is_off(lab: Lab) -> None:
     assert fence(lab, "node1", action="status", plug="node2", colour="red").rc == 0
 

@@ -54,7 +54,6 @@ def all_gone(pids: list[int]) -> bool:
     return True
 
 
-@pytest.mark.smoke
 def test_a_killed_run_leaves_no_process_and_the_next_removes_its_files() -> None:
     run, folder, pids = started()
     assert not any(map(gone, pids))
