@@ -36,10 +36,12 @@ from mdcluster.members.errors import (
     OldCopyError,
     WrongDeviceError,
 )
+from mdcluster.members.forks import refuse_fork
 from mdcluster.members.look import Hold, Identity, hold, identity_of
 from mdcluster.members.nonceblock import NONCE_OFFSET_BYTES
 from mdcluster.members.projection import project, uuid_of
 from mdcluster.members.proof import Standing, prove, refuse_newer
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.members.slots import area_layout, import_node_bits
 from mdcluster.metadata import cluster_area, layout, rings
 from mdcluster.metadata.cluster_area import Header, NodeEntry
@@ -52,9 +54,7 @@ from mdcluster.metadata.superblock import (
     Superblock,
     encode,
 )
-from mdcluster.wire.codec import Codec
 
-ENTRY_CODEC = Codec([Entry])
 Check = Callable[[], None]
 _LANE: rings.Lane = "array"
 
@@ -171,6 +171,7 @@ def release_member(path: str, member: Member, writing: Writing, check: Check) ->
     check()
     with DeviceWriter(path, check) as gated:
         if standing.superblock is None or standing.superblock.guarded:
+            refuse_fork(path, standing.superblock, writing.entry)
             _refuse_older(path, standing.superblock, writing)
             plain = project(state, state.released_at, member, writing.now_s, owned=False)
             gated.write(SUPER_OFFSET_BYTES, encode(plain))
@@ -196,7 +197,11 @@ def _settle(
         if not standing.has_nonce:
             raise AdoptedError(f"{path} belongs to another cluster ({header.cluster_uuid})")
         header = None
-    _refuse_old_copy(path, member, standing.superblock, writing)
+    if header is not None:
+        refuse_fork(path, standing.superblock, writing.entry)
+    # The half that --resolve-fork has just claimed is older than the half that it replaces.
+    if state.active or not (standing.has_nonce and member.state is MemberState.IN_SYNC):
+        _refuse_old_copy(path, member, standing.superblock, writing)
     if header is not None and header.area != area_layout(state):
         raise MembersError(f"{path}: its cluster area {header.area} does not match the array's")
     if header is None:

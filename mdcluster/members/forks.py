@@ -7,6 +7,7 @@ from functools import partial
 from mdcluster.core.model import CLUSTER_KEY, ArrayState, DeviceId, Entry
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.forks import is_forked
+from mdcluster.errors import MdclusterError
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Look
 from mdcluster.members.records import last_commit
@@ -70,7 +71,7 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
     assert isinstance(state, ArrayState)
     doubtful = superblock is None or may_be_forked(superblock, state)
     if doubtful and read_forked_commit(path, current) is not None:
-        raise MembersError(fork_reason(path, state.name))
+        raise MembersError(str(fork_reason(path, state.name)))
 
 
 class Forks:
@@ -107,8 +108,11 @@ class Forks:
         return commit and ForkedMember(seen, seen.device, commit)
 
     async def refusal(self, seen: Look) -> str:
-        """Why a fork forbids using or overwriting the device, or ''. Raises as `check`."""
-        found = await self.check(seen)
+        """Why a fork forbids, or may forbid, using or overwriting the device; else ''."""
+        try:
+            found = await self.check(seen)
+        except MdclusterError as error:
+            return f"cannot check {seen.path} for a fork: {error}"
         return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
 
     async def scan(self, states: Iterable[ArrayState]) -> tuple[Look, ...]:

@@ -32,6 +32,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.forks import is_switch
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.gate import Gate, GateShutError
@@ -48,6 +49,7 @@ from mdcluster.members.area import (
 from mdcluster.members.disks import name_everywhere
 from mdcluster.members.erasing import erase
 from mdcluster.members.errors import AdoptedError, MembersError, NewerFoundError
+from mdcluster.members.forks import Forks
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.members.nonces import Marked, mark, objection, unmark
 from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
@@ -107,6 +109,7 @@ class Members:
         self.registry.annotate = self._annotate
         self._ownership = ownership or Ownership()
         self._ownership.cluster_uuid = self._cluster_uuid
+        self.forks = Forks(self.registry, self.workers, timing.probe_deadline_ms, entries)
         self._memos: dict[DeviceId, Memo] = {}
         self._marked: dict[int, list[Marked]] = {}
         self._marking: set[Identity | None] = set()
@@ -323,10 +326,13 @@ class Members:
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
         looks = await self.registry.look_all(m.path for m in members)
-        if adopt is not None:
+        if adopt is not None and is_switch(adopt):
+            problem = _half_changed(adopt, looks)
+        elif adopt is not None:
             problem = await self._adopted_otherwise(adopt, force)
         else:
-            problem = objection(array, members, looks, self.arrays(), force)
+            problem = await self._forked(members, looks, force)
+            problem = problem or objection(array, members, looks, self.arrays(), force)
             if not (problem or force):
                 problem = await self._larger_blocks(array, members, looks)
         if problem := problem or self._in_other_hands(looks):
@@ -337,6 +343,16 @@ class Members:
             return await self._mark_all(op, array, members, looks)
         finally:
             self._marking -= wanted
+
+    async def _forked(
+        self, members: Sequence[NewMember], looks: Sequence[Look], force: bool
+    ) -> str:
+        """Force overwrites a forked device as a new member; a re-add would mix the two halves."""
+        for member, seen in zip(members, looks, strict=True):
+            overruled = force and seen.device != member.device
+            if not overruled and (why := await self.forks.refusal(seen)):
+                return why
+        return ""
 
     async def _larger_blocks(
         self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
@@ -445,7 +461,8 @@ class Members:
         if len(seen) != 1:
             found = " and ".join(one.path for one in seen) or f"none of {len(looks)} devices"
             return f"{path}: {found} on the writer has that superblock"
-        if why := self._not_to_erase(seen[0], array, device, force):
+        why = self._not_to_erase(seen[0], array, device, force)
+        if why := why or ("" if force else await self.forks.refusal(seen[0])):
             return why
         call = partial(erase, seen[0], self._gate.check)
         why = await self._say(seen[0].path, self._timing.write_deadline_ms, call)
@@ -488,6 +505,8 @@ class Members:
         looks = await self.registry.scan(hints, only=[claim.device for claim in claims])
         if adopted := _all_missing_if_adopted(claims, looks):
             return Proved("", (), adopted)
+        if why := await self._forked_in_sync(claims, looks):
+            return Proved(why)
         found: list[tuple[DeviceId, Stamp]] = []
         missing: list[tuple[DeviceId, str]] = []
         for claim in claims:
@@ -515,6 +534,18 @@ class Members:
                 missing.append((claim.device, str(error)))
         await self.registry.keep_places()
         return Proved("", tuple(found), tuple(missing))
+
+    async def _forked_in_sync(self, claims: Sequence[Claim], looks: Sequence[Look]) -> str:
+        """If such a member were only missing, the array would start on the older half."""
+        opened = {claim.device for claim in claims if not claim.nonce}
+        for seen in (one for one in looks if one.device in opened):
+            entry = self._entries().get(seen.array or "")
+            in_sync = entry.state.in_sync if entry and isinstance(entry.state, ArrayState) else ()
+            if any(m.device == seen.device for m in in_sync) and (
+                why := await self.forks.refusal(seen)
+            ):
+                return why
+        return ""
 
     async def _stamp(self, seen: Look, claim: Claim) -> Stamp:
         """One that comes back may have the superblock of a late writer: its rings know better."""
@@ -640,6 +671,14 @@ def _all_missing_if_adopted(
         return ()
     why = str(adopted_reason(adopted.path, adopted.other_cluster))
     return tuple((one, why if one == adopted.device else "it is outdated") for one in wanted)
+
+
+def _half_changed(adopt: AdoptArray, looks: Sequence[Look]) -> str:
+    for member, seen in zip(adopt.members, looks, strict=True):
+        same = (seen.array, seen.device) == (adopt.array, member.device) and not seen.other_cluster
+        if not same or seen.stamp is None or seen.stamp.events > adopt.events:
+            return seen.problem or f"{member.path} has changed since it was read; try again"
+    return ""
 
 
 def _try_hold(path: str) -> None:
