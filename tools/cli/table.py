@@ -334,7 +334,8 @@ _WHICH: Final = (
            modes=(*_ASSEMBLE, *_MISC, *_MONITOR, *_INCREMENTAL, *_CREATE), standing=_DIFFERS,
            why="or a directory of *.conf files. With --assemble its ARRAY (UUID=, name=, "
            "devices=) and DEVICE lines select arrays and members; the default mdadm.conf "
-           "need not list the cluster's arrays. A file that is needed and cannot be read is "
+           "need not list the cluster's arrays. An array that is named and has no line in FILE "
+           "starts with a warning. A file that is needed and cannot be read is "
            "an error. AUTO, CREATE, HOMEHOST and POLICY lines are ignored"),
     Option("daemonise", "run in the background", modes=_MONITOR, letter="f",
            also=("daemonize",)),
