@@ -11,6 +11,8 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
 * ``slow-journal``: the same for every write to the journal.
 * ``cut``: while it is there, every message from a peer is dropped.
+* ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
+* ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
 * ``short-scan``: while it is there, a scan reads only the first two devices named to it.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 """
@@ -26,10 +28,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from mdcluster.core.local.responder import Responder
 from mdcluster.core.model import ArrayId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
+from mdcluster.md.driver import ArrayBusyError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.members import registry
@@ -134,6 +138,11 @@ class WatchedDriver(EmbeddedDriver):
         await super().start_sync(array, kind, position_sectors)
         RECORDER.note("sync", kind=kind.value, position=position_sectors)
 
+    async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
+        if not force and (RECORDER.directory / "refuse-stop").exists():
+            raise ArrayBusyError("the array is in use (injected)")
+        return await super().stop(array, force=force)
+
 
 def watched_open(path: str, flags: int) -> tuple[int, bool]:
     """In place of the one opening of members for metadata, probes and searches."""
@@ -152,7 +161,13 @@ def message_unless_cut(runtime, node, payload):
         _MESSAGE(runtime, node, payload)
 
 
+def abandon_unless_missed(responder, sender, message):
+    if not (RECORDER.directory / "miss-abandon").exists():
+        _ON_ABANDON(responder, sender, message)
+
+
 _MESSAGE = Runtime.message
+_ON_ABANDON = Responder.on_abandon
 
 
 def scanned(patterns: Any, hints: Any, skip: Any = ()) -> tuple[str, ...]:
@@ -169,6 +184,7 @@ if __name__ == "__main__":
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
+    Responder.on_abandon = abandon_unless_missed
     setattr(registry, "candidates", scanned)  # noqa: B010
     RECORDER.note("start", at_s=time.time())
     sys.exit(main.main())

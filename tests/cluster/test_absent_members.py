@@ -1,0 +1,109 @@
+"""A member returns by the bitmaps after the disk that held them was replaced.
+
+Each time, one node has written and is in an abandoned stop when the new disk is attached.
+"""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.cluster.images import assert_identical, data_area
+from tests.cluster.proof import ProofCluster, copying, marks
+from tests.cluster.test_split import SPLIT, Admin
+from tests.nbd_client import NbdClient
+
+pytestmark = pytest.mark.cluster
+MIB = 1 << 20
+DATA = b"\x07" * 4096
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with ProofCluster(tmp_path) as made:
+        yield made
+
+
+async def write_and_stay_stopped(cluster, admin):
+    """Returns the writer, the node that stays stopped, and the third node."""
+    writer = cluster.writer()
+    stopped, third = (daemon for daemon in cluster.living if daemon is not writer)
+    async with await NbdClient.connect(stopped.nbd("r")) as client:
+        await client.write(MIB, DATA)
+    (stopped.faults / "miss-abandon").touch()
+    (third.faults / "refuse-stop").touch()
+    cluster.until(lambda: "injected" in admin.run(writer.name, "--stop r", 1), "a refused stop")
+    (third.faults / "refuse-stop").unlink()
+    serving = {writer.name, third.name}
+    cluster.until(lambda: cluster.serving("r") == serving, "one node stays stopped")
+    return writer, stopped, third
+
+
+def restart_array(cluster, admin):
+    """Loses the bits that nodes have only in memory."""
+    cluster.until_running("r", "abc")
+    cluster.stop_array("r")
+    admin.run("a", "--assemble r")
+    cluster.until_running("r", "abc")
+    cluster.until_in_sync("r")
+
+
+def assert_returns_by_bitmap(cluster, admin, line, absent, source):
+    before = marks(cluster.living)
+    admin.run("a", line)
+    cluster.until_in_sync("r")
+    assert data_area(absent)[MIB : MIB + len(DATA)] == DATA
+    assert_identical([absent, source])
+    assert copying(cluster.living, "recover", before).covered(absent.name) == MIB // 512
+
+
+def split_beside_a_spare(cluster, capsys):
+    admin = Admin(cluster, capsys, legs=2, voters=3)
+    spare = cluster.image("spare", 24)
+    admin.run("a", f"r --add {spare}")
+    admin.run("a", f"{SPLIT} --force {admin.images[1]}")
+    return admin, *admin.images, spare
+
+
+async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster, capsys):
+    admin, old, absent, spare = split_beside_a_spare(cluster, capsys)
+    writer, stopped, _ = await write_and_stay_stopped(cluster, admin)
+    admin.run(writer.name, f"r --replace {old} --with {spare}")
+    cluster.until_in_sync("r")
+    assert stopped.name not in cluster.serving("r")
+    (stopped.faults / "miss-abandon").unlink()
+    cluster.until_running("r", "abc")
+    assert_returns_by_bitmap(cluster, admin, "--rejoin snap", absent, spare)
+
+
+async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, capsys):
+    """A new writer's first commit ends the stop; the node sees it with the replacement attached."""
+    admin, old, absent, spare = split_beside_a_spare(cluster, capsys)
+    writer, stopped, third = await write_and_stay_stopped(cluster, admin)
+    (stopped.faults / "cut").touch()
+    admin.run(writer.name, f"--transfer {third.name}")
+
+    def replacing():
+        return "recovering" in [member.state for member in cluster.detail("r", third).members]
+
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(admin.run, third.name, f"r --replace {old} --with {spare}")
+        try:
+            cluster.until(replacing, "the replacement is committed")
+        finally:
+            (stopped.faults / "cut").unlink()
+        done.result()
+    cluster.until_in_sync("r")
+    restart_array(cluster, admin)
+    assert_returns_by_bitmap(cluster, admin, "--rejoin snap", absent, spare)
+
+
+async def test_re_add_after_a_spare_became_the_only_member(cluster, capsys):
+    admin = Admin(cluster, capsys, legs=3, voters=3)
+    (old, other, absent), spare = admin.images, cluster.image("spare", 24)
+    admin.run("a", f"r --fail {other} {absent} --remove {absent}")
+    writer, *_ = await write_and_stay_stopped(cluster, admin)
+    admin.run(writer.name, f"r --add {spare}")
+    cluster.until_in_sync("r")
+    admin.run(writer.name, f"r --fail {old}")
+    restart_array(cluster, admin)
+    assert_returns_by_bitmap(cluster, admin, f"r --re-add {absent}", absent, spare)
