@@ -317,6 +317,7 @@ class MdDriver(Protocol):
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         """Set in the own slot what is set in these slots on any member with a role, durable.
 
+        While a role is vacant, the whole own slot is then on every member with a role.
         A bad sector in one of them may hide any bit: unless its member fails for that, all are set.
         """
 

@@ -89,6 +89,21 @@ class OwnSlot:
     def load(self) -> None:
         """Before md starts: all that it will find set is needed."""
         self._mark(self._possible_bits(self.offset_sectors))
+        self.equalize()  # md reads one member's copy, and does not write a set bit again
+
+    def equalize(self) -> None:
+        """Give every member with a role the bits that any has. md must set no bit meanwhile."""
+        found = self._read(self.offset_sectors)
+        wanted = raw.union(filter(None, found.values()))
+        at_bytes = self.offset_sectors * _SECTOR
+        try:
+            for path in (path for path, bits in found.items() if bits not in (None, wanted)):
+                with DeviceReader(path) as reader:
+                    head = reader.read(at_bytes, self._bytes)[: len(self._head)]
+                with DeviceWriter(path, lambda: None) as writer:  # this node's own: no gate
+                    writer.write(at_bytes, (head + wanted)[: self._bytes])
+        except MetadataError as error:
+            raise DriverError(f"array {self._array.name}: its bitmap slot: {error}") from error
 
     def tell_needed(self) -> None:
         """All over again, to an md that has found the bits set, and takes none of them for that."""

@@ -421,9 +421,16 @@ class KernelMembers(KernelHolds):
     def marking(self) -> Iterator[None]:
         """Bits are set within. md moves `resync_start` there, and reads what lies behind that from
         the first member of a raid1, since Linux 6.9 even if that one recovers (raid1.c,
-        choose_first_rdev): so none of those has a role meanwhile."""
+        choose_first_rdev): so none of those has a role meanwhile.
+
+        While a role is vacant, recovering members end up with the whole slot: one of them may be
+        the only member left when the absent one returns.
+        """
         exposed = [m for m in self.recovering if not m.entry.replacement]
-        if not exposed or self.state.level != 1 or self.is_old_md:
+        if self.state.level != 1 or self.is_old_md:
+            exposed = []
+        shared = self.slot if self.recovering and self.vacant else None
+        if not exposed and shared is None:
             yield
             return
         with self.whole_held(), ExitStack() as roles:
@@ -431,8 +438,11 @@ class KernelMembers(KernelHolds):
                 roles.enter_context(self._without_role(member, 0))
             try:
                 yield
+                if shared is not None:
+                    shared.equalize()
             finally:
-                self.balance()
+                if exposed:
+                    self.balance()
 
     def keep_spares(self) -> None:
         """Of a member whose replacement has failed md would go on to replace it, by any spare, as
@@ -461,11 +471,24 @@ class KernelMembers(KernelHolds):
                 place.write("state", "faulty")
             self.retry(partial(place.write, "state", "remove"))
 
+    @contextmanager
+    def _spares_detached(self) -> Iterator[None]:
+        """md would recover a spare into the role that a split keeps vacant, on this host alone."""
+        spares = [m for m in self.members.values() if m.entry.role < 0 and not m.failed]
+        if not spares or not self.vacant:
+            yield
+            return
+        with self.whole_held(), ExitStack() as detached:
+            for spare in spares:
+                self._remove(spare)
+                detached.callback(self.attach, spare.entry, spare.path)
+            yield
+
     def _finish_recovery(self, members: Iterable[Attached]) -> None:
         """Let md see that nothing is left to copy. It must find nothing else to do, either."""
         self.keep_spares()
         self.claim_sync()
-        with self.balanced():
+        with self._spares_detached(), self.balanced():
             try:
                 self.dir.write("sync_max", "max")
                 self.start_action("recover")

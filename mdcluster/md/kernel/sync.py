@@ -113,9 +113,10 @@ class KernelSync:
     def _goes_astray(self) -> bool:
         """Whether md would do something else, end too early or never: see this file's rules."""
         array = self._array
-        if self.kind is SyncKind.RECOVER:
-            return self.by_bitmap and array.geometry.level == 10
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.members.values())
+        if self.kind is SyncKind.RECOVER:
+            takes_spare = has_spare and bool(array.vacant)
+            return takes_spare or (self.by_bitmap and array.geometry.level == 10)
         short = bool(array.vacant) and (array.geometry.level == 10 or has_spare)
         return short or bool(array.recovering)
 

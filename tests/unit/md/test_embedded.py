@@ -5,12 +5,13 @@ from dataclasses import replace
 from mdcluster.core.model import Life, MemberState, NodeId
 from mdcluster.md.plan import carry_out, plan
 from tests.unit.md.embedded_lab import EmbeddedLab
+from tests.unit.md.port_absent import AbsentMemberSuite
 from tests.unit.md.port_no_bitmap import NoBitmapSuite
 from tests.unit.md.port_suite import ARRAY, SLOT_SECTORS, PortSuite, array, device, member
 from tests.unit.md.port_walk import WalkSuite
 
 
-class TestEmbedded(PortSuite, WalkSuite, NoBitmapSuite):
+class TestEmbedded(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     """All of the port."""
 
 

@@ -16,6 +16,7 @@ from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.selftest_bench import BLOCK, write
 from mdcluster.md.kernel.state import kernel_version
 from mdcluster.workers import AccessLateError
+from tests.unit.md.port_absent import AbsentMemberSuite
 from tests.unit.md.port_no_bitmap import NoBitmapSuite, no_bitmap
 from tests.unit.md.port_suite import (
     ARRAY,
@@ -144,7 +145,7 @@ def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
     sh("dmsetup", "remove", "--retry", Path(MULTIPATH).name)
 
 
-class TestKernel(PortSuite, WalkSuite, NoBitmapSuite):
+class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     """All of the port, and what only arrays with a device have."""
 
     async def test_who_only_looks_at_it_does_not_keep_it_from_being_stopped(
