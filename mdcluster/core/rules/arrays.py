@@ -81,7 +81,13 @@ from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
 from mdcluster.core.rules.exclusive import displaced, settle_owners
 from mdcluster.core.rules.forks import is_switch, switch_half
-from mdcluster.core.rules.geometry import data_sets, redundant, survives_without, vacant_roles
+from mdcluster.core.rules.geometry import (
+    awaits_re_add,
+    data_sets,
+    redundant,
+    survives_without,
+    vacant_roles,
+)
 from mdcluster.core.rules.passes import (
     begin_pass,
     end_pass,
@@ -184,7 +190,8 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
     if change.readonly and not state.readonly:
         started = replace(started, readonly=True)
     if context.force and not state.running:
-        started = _without_bits(started)  # an old copy that is taken has less than they tell
+        # An old copy may be taken. It lacks bits, and data that recovering members already have.
+        started = _without_bits(_restart_recoveries(started))
     return _with_runners(started, context.runners)
 
 
@@ -304,12 +311,18 @@ def _without_slots(state: ArrayState) -> ArrayState:
 
 def _resync_all(state: ArrayState) -> ArrayState:
     """Members may differ anywhere, including what a resync or a recovery has copied so far."""
+    resync = 0 if redundant(state) else None
+    return _without_bits(replace(_restart_recoveries(state), sync=None, resync_sectors=resync))
+
+
+def _restart_recoveries(state: ArrayState) -> ArrayState:
+    """Every recovering member gets a full recovery, from the start."""
     members = tuple(
         replace(m, by_bitmap=False, recovery_sectors=0) if m.state is MemberState.RECOVERING else m
         for m in state.members
     )
-    resync = 0 if redundant(state) else None
-    return _without_bits(replace(state, sync=None, members=members, resync_sectors=resync))
+    recovers = state.sync is not None and state.sync.kind is SyncKind.RECOVER
+    return replace(state, members=members, sync=None if recovers else state.sync)
 
 
 def _leave(state: ArrayState, change: LeaveRunner, context: _Context) -> ArrayState | str:
@@ -354,6 +367,8 @@ def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArraySta
     ended = replace(state, slots=slots, running=_less(state.running, change.life))
     if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
         ended = replace(ended, sync=None)  # what the life was writing comes first
+    if awaits_re_add(state):  # the node may not have applied that failure, and written only there
+        ended = _keep_slots(ended)
     return ended if _each_twice(state) else _without_bits(ended)
 
 
