@@ -72,6 +72,7 @@ from mdcluster.requests.views import states_of
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.changes import Changes
 from mdcluster.runtime.executor import Executor
+from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.handler import Handler, Surroundings
 from mdcluster.runtime.history import History
 from mdcluster.runtime.latency import TimedJournal
@@ -486,6 +487,7 @@ class Service:
             lambda: handler.mdstat(mdstat.unreported),
             self._settings.mdstat.bind,
         )
+        forks = ForkMonitor(members.forks)
         around = Surroundings(
             driver,
             members.registry,
@@ -497,12 +499,13 @@ class Service:
             with_mesh=self._with_mesh,
             prepare_reload=self._prepare_reload,
             snapshots=LocalSnapshots(driver, members, view),
+            forks=forks,
             version=VERSION,
         )
         handler = Handler(
             runtime,
             node.view,
-            Requests(members, view, scope=Scope(self._settings.policy.stop)),
+            Requests(members, view, scope=Scope(self._settings.policy.stop), forks=members.forks),
             around,
             view,
             journal.waiting,
@@ -531,6 +534,7 @@ class Service:
         keeping = asyncio.create_task(mdstat.run())
         owned.push_async_callback(mdstat.close)
         owned.callback(keeping.cancel)
+        owned.callback(asyncio.create_task(forks.run()).cancel)
         return mdstat
 
     def _with_mesh(self, status: ClusterStatus) -> ClusterStatus:

@@ -37,6 +37,7 @@ from mdcluster.control.verbs import (
     RejoinArgs,
     ReleaseArgs,
     ReloadArgs,
+    ResolveForkArgs,
     SplitArgs,
     StillArgs,
     StopArgs,
@@ -190,6 +191,8 @@ class Changer:
             return self._adopt()
         if self._command.action == "split":
             return self._split()
+        if self._command.action == "resolve-fork":
+            return self._resolve_fork(self._command.devices[0])
         code = 0
         for step in self._misc_steps():
             try:
@@ -328,6 +331,28 @@ class Changer:
         self._done(Verb.SPLIT, reply, f"{text}; writes paused for {pause_ms} ms.", array=array)
         self.results[-1]["snapshot"] = reply.data
         self._output.say(f"to read it, run mdcadm --assemble {name} on any node")
+        return 0
+
+    def _resolve_fork(self, array: str) -> int:
+        """The daemon names the loss in its refusal of an unforced request."""
+        keep, loss = self._command.given["keep"], ""
+        args = ResolveForkArgs(proposal(), array, values.absolute(keep))
+        try:
+            try:
+                reply = self._send(Verb.RESOLVE_FORK, args)
+            except RefusedError as error:
+                goes_on = self._command.has("force") or self._dry_run
+                if error.code != Code.NEEDS_FORCE or not goes_on:
+                    raise
+                self._output.say(loss := error.refusal.cause)
+                forced = args._replace(proposal=proposal(), force=True)
+                reply = self._send(Verb.RESOLVE_FORK, forced)
+        except RefusedError as error:
+            self._refused(error, array=array)
+            return 1
+        text = f"{device_of(array)} keeps the half on {keep}"
+        self._done(Verb.RESOLVE_FORK, reply, text, array=array)
+        self.results[-1]["text"] = loss
         return 0
 
     def _rejoin(self, name: str) -> None:

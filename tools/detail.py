@@ -64,7 +64,7 @@ def test_code(array: ArrayDetail) -> int:
         return 4
     if array.state is ArrayWord.INACTIVE or not enough(array):
         return 2
-    return 0 if all(available(array)) else 1
+    return 0 if all(available(array)) and not array.forked else 1
 
 
 def md_uuid(text: str) -> str:
@@ -78,12 +78,14 @@ def md_uuid(text: str) -> str:
 def state_words(array: ArrayDetail) -> str:
     """``clean, degraded, recovering`` ... as after ``State :``."""
     if array.state is ArrayWord.INACTIVE:
-        return "inactive"
+        return "inactive, forked" if array.forked else "inactive"
     words: list[str] = [array.state]
     if array.readonly:
         words.append("readonly")
     if not all(available(array)):
         words.append("degraded" if enough(array) else "FAILED")
+    if array.forked:
+        words.append("forked")
     sync = array.sync
     if sync is not None:
         words.append(_DOING[sync.kind][0])
@@ -245,6 +247,8 @@ def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
     state = " split" if member.snapshot else _STATES[member.state]
     if member.state is MemberWord.IN_SYNC:
         state += _set_name(array, member.role)
+    if member.path in array.forked:
+        state += " forked"
     was = f" (was {printable(member.former_path)})" if member.former_path else ""
     path = printable(member.path) or f"missing{was}"
     place = f"{member.number:5d}   {member.major:5d}    {member.minor:5d}    {role}"

@@ -24,6 +24,9 @@ def problems(status: ClusterStatus, arrays: Iterable[ArrayBrief]) -> Iterator[tu
     if status.witness and status.witness.warning:
         yield DEGRADED, f"witness: {status.witness.warning}"
     yield from _of_waits(status)
+    for wait in status.waiting:
+        if wait.cause == "fork":
+            yield UNUSABLE, f"array {wait.subject} {wait.reason}"
     for array in arrays:
         if array.active and not array.running:
             yield UNUSABLE, f"array {array.name} is started, but no node runs it"

@@ -187,6 +187,7 @@ class ArrayDetail(NamedTuple):
     last_check: CheckInfo | None = None
     exclusive: bool = False  # runs only where it was activated: see `running`
     snapshot: SnapshotInfo | None = None  # of this array, or the one that it is
+    forked: tuple[str, ...] = ()  # paths of the disks that hold the other half of a fork
 
 
 class MdstatArray(NamedTuple):

@@ -57,6 +57,7 @@ class Verb(StrEnum):
     REPLACE = "replace"
     SPLIT = "split"
     REJOIN = "rejoin"
+    RESOLVE_FORK = "resolve_fork"
     ERASE = "erase"
     TRANSFER = "transfer"
     FENCE_ACK = "fence_ack"
@@ -289,6 +290,15 @@ class RejoinArgs(NamedTuple):
     force: bool = False
 
 
+class ResolveForkArgs(NamedTuple):
+    """keep: the path of a member of the half to keep. Without force, the refusal names the loss."""
+
+    proposal: str
+    array: str
+    keep: str
+    force: bool = False
+
+
 class EraseArgs(NamedTuple):
     """Of a device that no array of the cluster has: its superblocks go, and what the cluster left.
 
@@ -338,6 +348,7 @@ ChangeArgs = (
     | ManageArgs
     | SplitArgs
     | RejoinArgs
+    | ResolveForkArgs
     | EraseArgs
     | NodeArgs
     | ContinueArgs
@@ -380,6 +391,7 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.MANAGE: ManageArgs,
     Verb.SPLIT: SplitArgs,
     Verb.REJOIN: RejoinArgs,
+    Verb.RESOLVE_FORK: ResolveForkArgs,
     Verb.ERASE: EraseArgs,
     Verb.TRANSFER: NodeArgs,
     Verb.FENCE_ACK: NodeArgs,

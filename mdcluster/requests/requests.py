@@ -22,6 +22,7 @@ from mdcluster.control.verbs import (
     RejoinArgs,
     ReleaseArgs,
     ReplaceArgs,
+    ResolveForkArgs,
     Scope,
     SplitArgs,
     StillArgs,
@@ -39,6 +40,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
+from mdcluster.members.forks import Forks
 from mdcluster.members.look import Look
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.requests import build, snapshots
@@ -46,6 +48,7 @@ from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, owned_here
+from mdcluster.requests.forks import resolve_fork
 from mdcluster.requests.names import find_array, shown, with_paths
 from mdcluster.requests.scope import scoped
 from mdcluster.requests.views import alive, names_of, states_of
@@ -81,7 +84,9 @@ class Requests:
         now_s: Callable[[], int] = lambda: int(time.time()),
         *,
         scope: Scope = Scope.CLUSTER,
+        forks: Forks | None = None,
     ) -> None:
+        self._forks = forks
         self.scope = scope
         self._devices = devices
         self._view = view
@@ -95,6 +100,11 @@ class Requests:
         if isinstance(args, SplitArgs):
             looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
             return (snapshots.split(args, self._view(), looks, self._known, self._now_s()),)
+        if isinstance(args, ResolveForkArgs) and self._forks is not None:
+            keep = build.look_at(args.keep, await self._devices.look([args.keep]))
+            seen = await self._devices.look((await self._devices.present()).values())
+            looks = (keep, *seen.values())
+            return await resolve_fork(args, states_of(self._view()), looks, self._forks)
         if isinstance(args, RejoinArgs):
             await self._devices.present()  # nothing else looks for a member that is split off
         if wish := snapshots.wish_for(verb, args, self._view(), self._known):
@@ -273,7 +283,17 @@ class Requests:
         if verb not in kinds:
             raise RequestError(f"{verb} does not apply to a member")
         present = await self._devices.present() if args.device in build.KEYWORDS else {}
-        return kinds[verb](args, arrays, looks, build.Places(self._known, present))
+        wishes = kinds[verb](args, arrays, looks, build.Places(self._known, present))
+        await self._refuse_forked(wishes)
+        return wishes
+
+    async def _refuse_forked(self, wishes: Sequence[Wish]) -> None:
+        """The writer checks too, but only after refusals that advise overwriting the disk."""
+        paths = [wish.change.path for wish in wishes if isinstance(wish.change, ReAddMember)]
+        if self._forks is not None and paths:
+            for seen in (await self._devices.look(paths)).values():
+                if why := await self._forks.refusal(seen):
+                    raise RequestError(why)
 
 
 def _without_sets(

@@ -49,7 +49,7 @@ def facts(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -> Facts:
     array = getattr(args, "array", None) or getattr(args, "name", None)
     if array:
         found["array"] = plain_name(array)[:BY_MAX]
-    devices = getattr(args, "devices", ()) or (getattr(args, "device", ""),)
+    devices = getattr(args, "devices", ()) or (getattr(args, "device", getattr(args, "keep", "")),)
     devices = tuple(dict.fromkeys(step.device for step in steps)) or devices
     for key, value in (("device", " ".join(devices)), ("node", getattr(args, "node", ""))):
         if value:

@@ -68,6 +68,7 @@ from mdcluster.requests.speed import Speeds
 from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
+from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.inquiry import for_reply, merged
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.snapshots import LocalSnapshots
@@ -105,6 +106,7 @@ class Surroundings:
     version: str = ""
     with_mesh: Callable[[ClusterStatus], ClusterStatus] = lambda status: status
     snapshots: LocalSnapshots | None = None
+    forks: ForkMonitor | None = None
     prepare_reload: Callable[[], Awaitable[None]] | None = None
 
 
@@ -209,10 +211,15 @@ class Handler:
 
     async def _why_everywhere(self) -> WhyData:
         await self._around.registry.refresh()
+        await self._look_for_forks()
         view = self._brief()
         answers = await self._runtime.inquiry.ask(view.up - view.suspects)
         names = views.names_of(view)
         return merged(self._why(self._view()), {names[n]: waits for n, waits in answers.items()})
+
+    async def _look_for_forks(self) -> None:
+        if self._around.forks:
+            await self._around.forks.refresh()
 
     def _why(self, view: NodeView) -> WhyData:
         """All that waits, and since when."""
@@ -224,6 +231,8 @@ class Handler:
         told = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)
         if not self._runtime.persist_problem:
             told += self._slow_disk(view.name)
+        if around.forks:
+            told += tuple(around.forks.waiting())
         return found._replace(waiting=self._waits.dated(told, boottime_ms()))
 
     async def _about_array(self, verb: Verb, args: ArrayArgs, sink: ReplySink) -> None:
@@ -244,6 +253,8 @@ class Handler:
         waiting = tuple(w for w in self._waiting(view) if w.subject == state.name)
         detail = views.detail(view, here, state, self._speeds)
         detail = detail._replace(stopped_here=self._stopped_here(state))
+        if self._around.forks:
+            detail = self._around.forks.with_forks(detail)
         sink.done("", await with_caches(detail._replace(waiting=waiting)))
 
     async def _wait(self, state: ArrayState, sink: ReplySink) -> None:
@@ -485,6 +496,8 @@ class Handler:
             raise RequestError(answer.text)
         for wish in wishes[-1:] if verb is Verb.GROW else wishes:  # its last step has the result
             await self._follow_up(wish, stopped)
+        if verb is Verb.RESOLVE_FORK:
+            await self._look_for_forks()
         data = await self._of_snapshot(verb, args, proposal)
         await self._around.shown()
         sink.done(answer.text if answer is not None else "", data or self._outcome(args, wishes))

@@ -35,7 +35,7 @@ ON_ARRAYS: Final = {
     *("action", "wait", "wait-clean", "release", "forget", "pause", "resume"),
     "wait-ready",
     *("exclusive", "shared", "activate", "deactivate"),
-    "serve",
+    *("serve", "resolve-fork"),
     *SCOPED_ACTIONS,
 }
 """Those on arrays; the others are on either, or on something else."""
@@ -117,6 +117,8 @@ def _check_misc(command: Command) -> None:
             raise UsageError("No devices given.")
     if action == "split":
         _check_split(command)
+    if command.has("resolve-fork") and (len(command.steps) > 1 or not command.given.get("keep")):
+        raise UsageError("give one array and the half to keep: --resolve-fork ARRAY --keep=MEMBER")
     if action == "adopt":
         _no_doubles(command.devices)
         if "name" in command.given:
@@ -145,6 +147,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready",)),
         ("migrate", ("activate",)),
+        ("keep", ("resolve-fork",)),
         ("listen", ("serve",)),
         ("tls-creds", ("serve",)),
         ("kinds", ("events",)),

@@ -42,6 +42,8 @@ complete -c mdcadm -l migrate -d 'with --activate - as a second node, for a live
 complete -c mdcadm -l deactivate -d 'stop an exclusive array on this node'
 complete -c mdcadm -l split -d 'make a raid1 member a snapshot - ARRAY --name=SNAP MEMBER'
 complete -c mdcadm -l rejoin -d 'end a snapshot and resync its member into the array'
+complete -c mdcadm -l resolve-fork -d 'keep one half of a forked array and overwrite the other'
+complete -c mdcadm -l keep -d 'with --resolve-fork - a member of the half to keep' -r
 complete -c mdcadm -l pause -d 'suspend resync, recovery and spare activation'
 complete -c mdcadm -l resume -d 'undo --pause - allow resync, recovery and spare activation'
 complete -c mdcadm -l serve -d 'export an exclusive array over NBD, until stopped'

@@ -22,11 +22,11 @@ HELD_MAX: Final = 256
 
 MAILED: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
-    *("NodeLost", "NoWriter", "Waiting", "DaemonLost"),
+    *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked"),
 )
 _CRITICAL: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
-    *("NodeLost", "NoWriter", "DaemonLost"),
+    *("NodeLost", "NoWriter", "DaemonLost", "Forked"),
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged")
 _AS_WANTED: Final = ("paused", "readonly")
@@ -108,6 +108,7 @@ class Tracker:
                 alerts += self._first(array)
             else:
                 alerts += self._array(old.get(array.uuid), array)
+        alerts += _forks(before, look, new)
         gone = set(old) - {array.uuid for array in look.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
             if self._wanted.has(array) and _runs(array):
@@ -138,7 +139,7 @@ class Tracker:
     def _cluster(self, look: Look, now_ms: int) -> Iterator[Alert]:
         status, name = look.status, look.status.name
         yield from self._writer(status, now_ms)
-        waiting = (w for w in status.waiting if w.cause not in _AS_WANTED)
+        waiting = (w for w in status.waiting if w.cause not in (*_AS_WANTED, "fork"))
         long = {w.key: w for w in waiting if w.since_ms >= WAITING_MS}
         arrays = {array.name for array in look.arrays}
         for key, wait in long.items():
@@ -221,6 +222,15 @@ class Tracker:
             yield Alert("RebuildStarted", device)
         elif now is not None and was is not None and now // step > was // step:
             yield Alert(f"Rebuild{now:02d}", device)
+
+
+def _forks(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:
+    """Local, because the writer's node may not see the other half."""
+    told = {wait.key for wait in before.status.waiting} if before is not None else set()
+    names = {array.name for array in arrays}
+    for wait in look.status.waiting:
+        if wait.cause == "fork" and wait.subject in names and wait.key not in told:
+            yield Alert("Forked", device_of(wait.subject), extra=wait.reason, local=True)
 
 
 def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:

@@ -1,0 +1,136 @@
+"""--resolve-fork: keep one half of a forked array, and add the other half's disks as new members.
+
+Each step leaves the remaining disks recognisable as forked, so an interrupted request is repeated.
+"""
+
+import time
+from collections.abc import Sequence
+
+from mdcluster.control.verbs import MemberArgs, ResolveForkArgs
+from mdcluster.core.model import (
+    AdoptArray,
+    ArrayChange,
+    ArrayState,
+    FailMember,
+    MemberState,
+    RemoveMember,
+)
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.forks import half_of, is_forked
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.members.forks import ForkedMember, Forks
+from mdcluster.members.look import Look
+from mdcluster.requests import build
+from mdcluster.requests.build import Wish
+from mdcluster.requests.errors import RequestError
+from mdcluster.requests.names import find_array, shown
+
+_Steps = tuple[list[ArrayChange], list[Look]]
+"""The changes that leave one half, and the devices to add afterwards."""
+
+
+async def resolve_fork(
+    args: ResolveForkArgs, arrays: Sequence[ArrayState], looks: Sequence[Look], forks: Forks
+) -> tuple[Wish, ...]:
+    """looks: of `args.keep` first, then of every member that this node sees."""
+    state, keep = find_array(arrays, args.array), looks[0]
+    mine = [seen for seen in looks[1:] if seen.array == state.uuid]
+    forked = [one for seen in mine if (one := await forks.check(seen))]
+    if not forked:
+        cause = f"no disk that this node sees is forked from {state.name}"
+        raise RequestError(Reason(Code.CONFLICT, cause, "see mdcadm --why on each node"))
+    if all(seen.identity != keep.identity for seen in mine):
+        cause = f"{shown(args.keep)} is not a member of either half of {state.name}"
+        raise RequestError(Reason(Code.NOT_FOUND, cause, "see mdcinspect compare"))
+    chosen = next((one for one in forked if one.device == keep.device), None)
+    if chosen is None:
+        changes, lost = _keep_current(state, keep, forked, mine)
+    else:
+        changes, lost = _keep_other(state, chosen, forked, mine)
+    wishes = _wishes(args, state, arrays, changes, lost)
+    if not args.force:
+        raise RequestError(Reason(Code.NEEDS_FORCE, _loss(state, lost), "confirm with --force"))
+    return wishes
+
+
+def _keep_current(
+    state: ArrayState, keep: Look, forked: Sequence[ForkedMember], mine: Sequence[Look]
+) -> _Steps:
+    others = {one.device for one in forked}
+    _require_whole(state, keep, [seen for seen in mine if seen.device not in others])
+    changes: list[ArrayChange] = []
+    for member in (m for m in state.members if m.device in others):
+        if member.state is not MemberState.FAULTY:
+            changes.append(FailMember(state.uuid, member.device, "its half of a fork is discarded"))
+        changes.append(RemoveMember(state.uuid, member.device))
+    return changes, [one.seen for one in forked]
+
+
+def _keep_other(
+    state: ArrayState, chosen: ForkedMember, forked: Sequence[ForkedMember], mine: Sequence[Look]
+) -> _Steps:
+    half = [
+        one
+        for one in forked
+        if not (is_forked(one.commit, chosen.commit) or is_forked(chosen.commit, one.commit))
+    ]
+    newest = max((one.commit for one in half), key=lambda commit: commit.stamp)
+    theirs = newest.state
+    assert isinstance(theirs, ArrayState)
+    _require_whole(theirs, chosen.seen, [one.seen for one in half])
+    paths = {one.device: one.seen.everywhere or one.seen.path for one in half}
+    kept = {m.device: m for m in theirs.in_sync if m.device in paths}
+    where = tuple(paths[device] for device in kept)
+    switch = AdoptArray(state.uuid, half_of(theirs, kept.values()), where, newest.stamp.events)
+    # Members with data come first, so that they take the vacant roles and spares stay spares.
+    listed = sorted((*state.writable, *theirs.writable), key=lambda member: member.role < 0)
+    rest = dict.fromkeys([*(one.device for one in forked), *(m.device for m in listed)])
+    here = {seen.device: seen for seen in mine}
+    return [switch], [here[device] for device in rest if device in here and device not in kept]
+
+
+def _require_whole(half: ArrayState, keep: Look, present: Sequence[Look]) -> None:
+    if all(member.device != keep.device for member in half.in_sync):
+        cause = f"{keep.path} is not in sync in its half of {half.name}"
+        raise RequestError(Reason(Code.INVALID, cause, "name a member that is"))
+    missing = {member.device for member in half.in_sync} - {seen.device for seen in present}
+    if not survives_without(half, *missing):
+        cause = f"the half on {keep.path} is incomplete without {', '.join(sorted(missing))}"
+        raise RequestError(Reason(Code.NOT_FOUND, cause, "make its disks visible to every node"))
+
+
+def _wishes(
+    args: ResolveForkArgs,
+    state: ArrayState,
+    arrays: Sequence[ArrayState],
+    changes: Sequence[ArrayChange],
+    lost: Sequence[Look],
+) -> tuple[Wish, ...]:
+    others = [other for other in arrays if other is not state]
+    for change in changes:
+        after = apply_change(state, change, others=others)
+        if isinstance(after, Refused):
+            raise RequestError(after.why)
+        state = after
+    adds = (
+        build.add(
+            MemberArgs(args.proposal, state.uuid, seen.path, force=True),
+            (state, *others),
+            {seen.path: seen},
+        )
+        for seen in lost
+    )
+    return (*(Wish(change, force=True) for change in changes), *adds)
+
+
+def _loss(state: ArrayState, lost: Sequence[Look]) -> str:
+    if not lost:
+        return f"{state.name} loses every write made to its present members since the fork"
+    paths = ", ".join(seen.path for seen in lost)
+    last = max((seen.superblock for seen in lost if seen.superblock), key=lambda one: one.utime)
+    when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(last.utime))
+    return (
+        f"{paths} will be overwritten: {state.name} loses every write made to that half since "
+        f"the fork (its last commit was at {when})"
+    )

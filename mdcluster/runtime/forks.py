@@ -1,0 +1,87 @@
+"""Forks that this node can see, kept up to date for `status`, `detail` and `why`."""
+
+import asyncio
+import logging
+from collections.abc import Iterator
+from typing import Final
+
+from mdcluster.control.arrays import ArrayDetail, Waiting
+from mdcluster.core.model import ArrayState
+from mdcluster.core.rules.forks import is_forked
+from mdcluster.core.waits import Cause
+from mdcluster.errors import MdclusterError
+from mdcluster.members.forks import ForkedMember, Forks, fork_reason, how_to_resolve
+
+log = logging.getLogger(__name__)
+
+TICK_S: Final = 1
+RESCAN_MAX_S: Final = 60
+
+
+class ForkMonitor:
+    """Only reports: the checks that protect a forked member read the device themselves."""
+
+    def __init__(self, forks: Forks) -> None:
+        self._forks = forks
+        self._found: tuple[ForkedMember, ...] = ()
+
+    async def run(self) -> None:
+        """Scan at the start, and with backoff while an array lacks a member. Until cancelled."""
+        before, pause_s, left_s = None, TICK_S, 0
+        while True:
+            await asyncio.sleep(TICK_S)
+            doubts, left_s = self._doubts(), left_s - TICK_S
+            if doubts != before or (left_s <= 0 and (doubts or self._found)):
+                pause_s = TICK_S if doubts != before else min(2 * pause_s, RESCAN_MAX_S)
+                before, left_s = doubts, pause_s
+                await self.refresh()
+
+    def _states(self) -> list[ArrayState]:
+        states = (entry.state for entry in self._forks.entries().values())
+        return [state for state in states if isinstance(state, ArrayState)]
+
+    def _doubts(self) -> set[object]:
+        """The members of every array that is not complete, or fails to start."""
+        return {
+            (member.device, member.state)
+            for state in self._states()
+            if state.degraded
+            or state.writable != state.members
+            or state.active > bool(state.running)
+            for member in state.members
+        }
+
+    async def refresh(self) -> None:
+        """A device that cannot be read keeps its last result."""
+        states = self._states()
+        known, found = {one.seen.path: one for one in self._found}, []
+        for seen in await self._forks.scan(states) if states else ():
+            last = known.get(seen.path)
+            try:
+                one = last if seen.problem else await self._forks.check(seen)
+            except MdclusterError:
+                one = last
+            if one is not None and last is None:
+                log.error("%s", fork_reason(seen.path, one.commit.state.name))
+            found += [one] if one is not None else []
+        self._found = tuple(found)
+
+    def _halves(self) -> dict[str, list[ForkedMember]]:
+        """By array UUID; without those that a commit since the scan has resolved."""
+        entries, halves = self._forks.entries(), dict[str, list[ForkedMember]]()
+        for one in self._found:
+            if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):
+                halves.setdefault(current.key, []).append(one)
+        return halves
+
+    def waiting(self) -> Iterator[Waiting]:
+        for array, members in self._halves().items():
+            name = self._forks.entries()[array].state.name
+            paths = ", ".join(sorted(one.seen.path for one in members))
+            text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
+            by = tuple(sorted(one.device for one in members))
+            yield Waiting(name, text, 0, Cause.FORK.value, by, f"you {how_to_resolve(name)}")
+
+    def with_forks(self, detail: ArrayDetail) -> ArrayDetail:
+        members = self._halves().get(detail.uuid, ())
+        return detail._replace(forked=tuple(sorted(one.seen.path for one in members)))
