@@ -12,8 +12,8 @@ from tests.walk.model import CELL_BYTES
 from tests.walk.nodes import LIMIT_S
 
 PAUSE_S = 0.05
-SPECTATOR_LAG_S = 15.0
-"""Nobody waits for a spectator, so it may read a member that has failed this long ago."""
+SPECTATOR_LAG_S = 10.0
+"""The bound of docs/SPECTATORS.md."""
 REJECTED = (errno.EPERM, errno.ESHUTDOWN)
 """The array is read-only or stopping. Unlike an I/O error, that must leave the copies equal."""
 

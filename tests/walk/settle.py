@@ -114,6 +114,8 @@ def _to_heal(view, node):
         return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
     if not view.whole and not (view.spares or view.members(MemberWord.RECOVERING)):
         return view.move(1, Verb.ATTACH, node, device=view.rng.choice(view.free), force=True)
+    if view.whole and view.spares:  # they would take the role of each member that could return
+        return view.move(1, Verb.REMOVE, node, device=view.one_of(view.spares))
     if not detail.bitmap and not detail.sync:
         return view.move(1, Verb.GROW, node, bitmap="internal")
     return None
