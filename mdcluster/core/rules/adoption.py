@@ -76,7 +76,8 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
     refused = f"cannot release {state.name}"
     due = needs_sync(state)
     if due is SyncKind.BITMAP and not redundant(state):
-        due = None  # bits are kept for members that may come back; there is nothing to differ
+        # The bits are kept only for members that may come back, but a recovery may follow them.
+        due = needs_sync(replace(state, slots=()))
     going = state.sync is not None and state.sync.kind not in LOOKING
     if due is not None or going:
         kind = state.sync.kind if state.sync is not None and going else due

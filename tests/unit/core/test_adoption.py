@@ -18,6 +18,7 @@ from mdcluster.core.model import (
     ForgetArray,
     JoinRunner,
     LeaveRunner,
+    MemberState,
     ReleaseArray,
     Slot,
     Stamp,
@@ -124,6 +125,14 @@ def test_only_equal_copies_are_released() -> None:
     assert "1 of 2 members are missing" in refusal(degraded, ReleaseArray(ARRAY))
     forced = apply_change(degraded, ReleaseArray(ARRAY), others=(), force=True)
     assert isinstance(forced, ArrayState) and forced.released
+
+
+def test_a_dirty_slot_does_not_hide_a_pending_recovery_from_release() -> None:
+    state = running()
+    good, other = state.members
+    dirty = replace(state, running=LIVES[1:], slots=(Slot(0, LIVES[0], True), *state.slots[1:]))
+    recovering = replace(dirty, members=(good, replace(other, state=MemberState.RECOVERING)))
+    assert "sync (recover) finishes" in refusal(recovering, ReleaseArray(ARRAY), force=True)
 
 
 def test_entries_of_what_is_gone_are_void() -> None:
