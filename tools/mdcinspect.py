@@ -153,9 +153,10 @@ def _run(argv: Sequence[str] | None) -> int:
     most = RING_MEMBERS_MAX if view.rings else MAX_DEVICES
     if len(options.member) > most:
         parser.error(f"{len(options.member)} members, at most {most}")
+    problems: list[MetadataError] = []
     try:
         if view is EXTRACT:
-            report, problems = extract(scan(options.member), options.output), []
+            report = extract(scan(options.member), options.output)
         else:
             report, problems = _look(view, options.member)
     except MdclusterError as error:

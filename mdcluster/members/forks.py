@@ -105,7 +105,7 @@ class Forks:
             return None
         read = partial(read_forked_commit, seen.path, current)
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
-        return commit and ForkedMember(seen, seen.device, commit)
+        return None if commit is None else ForkedMember(seen, seen.device, commit)
 
     async def refusal(self, seen: Look) -> str:
         """Why a fork forbids, or may forbid, using or overwriting the device; else ''."""

@@ -103,8 +103,8 @@ class Requests:
         if isinstance(args, ResolveForkArgs) and self._forks is not None:
             keep = build.look_at(args.keep, await self._devices.look([args.keep]))
             seen = await self._devices.look((await self._devices.present()).values())
-            looks = (keep, *seen.values())
-            return await resolve_fork(args, states_of(self._view()), looks, self._forks)
+            found = (keep, *seen.values())
+            return await resolve_fork(args, states_of(self._view()), found, self._forks)
         if isinstance(args, RejoinArgs):
             await self._devices.present()  # nothing else looks for a member that is split off
         if wish := snapshots.wish_for(verb, args, self._view(), self._known):

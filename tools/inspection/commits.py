@@ -13,8 +13,8 @@ from typing import Final
 from mdcluster.core.model import ArrayState, DeviceId, Entry, Member, MemberState, Stamp
 from mdcluster.core.rules.statecheck import validate
 from mdcluster.errors import MdclusterError
-from mdcluster.members.area import ENTRY_CODEC
 from mdcluster.members.projection import project
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata import scan
 from mdcluster.metadata.errors import (
     DamagedError,

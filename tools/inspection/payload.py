@@ -10,7 +10,7 @@ import msgpack  # type: ignore[import-untyped]
 from mdcluster.control.shape import plain
 from mdcluster.core.model import Entry
 from mdcluster.errors import MdclusterError
-from mdcluster.members.area import ENTRY_CODEC
+from mdcluster.members.records import ENTRY_CODEC
 from mdcluster.metadata.errors import DamagedError, Where
 from mdcluster.metadata.rings import PAYLOAD_BYTES_MAX
 

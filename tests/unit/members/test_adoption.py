@@ -338,7 +338,7 @@ async def test_the_next_writer_goes_on_in_the_middle(array: PlainArray, tmp_path
     """Killed with one member written: the other one is plain, and shows its nonce."""
     first, before = Host(tmp_path), data_of(array)
     made = await take(first, adopt(array.paths))
-    alone = replace(state_of(made), members=state_of(made).members[:1])
+    alone = replace(state_of(made), members=state_of(made).members[:1], next_number=1)
     await first.members.write_superblocks(replace(made, state=alone))
     assert guarded(array) == [True, False]
     second = Host(tmp_path, 1)
@@ -359,7 +359,7 @@ async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
     made = await take(first, adopt(array.paths))
     state = state_of(made)
     await first.members.write_superblocks(
-        replace(made, state=replace(state, members=state.members[:1]))
+        replace(made, state=replace(state, members=state.members[:1], next_number=1))
     )
     array.change(1, lambda one: replace(one, events=plain.EVENTS + 2))
     plain.patch(array.paths[1], 10240 * 512, b"written since")

@@ -339,6 +339,7 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
             links=list,
             spectators=frozenset,
             snapshots=None,
+            forks=None,
         ),
     )
 
