@@ -302,7 +302,7 @@ BUGS = {
     "outdated_node_continues": Planted(
         ((Witnesses, "is_outdated", lambda *_: False),),
         mix_of(each_is_told_to_continue, setup=None),
-        "(1)",
+        "(3)",
     ),
 }
 
