@@ -69,7 +69,6 @@ from mdcluster.core.local.departures import NO_VOTER, STOPS, Departures
 from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.pins import Pins
-from mdcluster.core.local.read_lease import TIMER as READS_TIMER
 from mdcluster.core.local.read_lease import ReadLeases
 from mdcluster.core.local.replica import Replica
 from mdcluster.core.local.responder import Responder
@@ -205,8 +204,7 @@ class Node:
         self._inherit(frozenset(inherited))
         self._handlers = routes.event_handlers(self)
         self._messages = routes.message_handlers(self)
-        self._messages[Advice] = self.on_advice
-        self._timers = routes.timer_handlers(self) | {READS_TIMER: self.read_leases.on_timer}
+        self._timers = routes.timer_handlers(self)
 
     def _compose(self) -> None:
         env = self.env

@@ -45,7 +45,7 @@ from mdcluster.core.events import (
     Wondered,
 )
 from mdcluster.core.leader import commits
-from mdcluster.core.local import asks, departures, replica, responder
+from mdcluster.core.local import asks, departures, read_lease, replica, responder
 from mdcluster.core.messages import (
     Abandon,
     Advice,
@@ -142,7 +142,7 @@ def message_handlers(node: "Node") -> dict[type, Callable[[Life, Any], None]]:
         Propose: node.writer.on_propose,
         ProposeReply: lambda s, m: node.asks.on_reply(m),
         Consult: node.writer.on_consult,
-        Advice: lambda s, m: node.asks.on_advice(m),
+        Advice: node.on_advice,
         Replicate: node.on_replicate,
         ReplicateAck: lambda s, m: node.commits.on_replicate_ack(s.node, m),
         Prepare: node.responder.on_prepare,
@@ -173,6 +173,7 @@ def timer_handlers(node: "Node") -> dict[str, Callable[[TimerKey], None]]:
         "commit": lambda k: node.commits.on_timer(k[1]),
         commits.PROJECT_TIMER: lambda k: node.commits.on_project_timer(k[1]),
         replica.TIMER: lambda k: node.replica.on_timer(ArrayId(k[1])),
+        read_lease.TIMER: node.read_leases.on_timer,
         responder.TIMER: lambda k: node.responder.on_timer(int(k[1])),
         rounds.TIMER: lambda k: node.rounds.on_timer(int(k[1])),
         asks.TIMER: lambda k: node.asks.on_timer(k[1]),
