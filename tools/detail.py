@@ -36,6 +36,8 @@ _STATES: Final = {
     MemberWord.SPARE: " spare",
     MemberWord.FAULTY: " faulty",
 }
+_UNUSABLE_HERE: Final = ("lease", "leaving", "left")
+"""Causes of waits: a spectator's reads are blocked, or this node has given the array up."""
 
 
 # --- what the states mean ----------------------------------------------------------------
@@ -63,6 +65,8 @@ def test_code(array: ArrayDetail) -> int:
     if array.stopped_here:
         return 4
     if array.state is ArrayWord.INACTIVE or not enough(array):
+        return 2
+    if any(wait.cause in _UNUSABLE_HERE for wait in array.waiting):
         return 2
     return 0 if all(available(array)) and not array.forked else 1
 

@@ -50,6 +50,8 @@ class Sites:
         old = self.old
         old.until(lambda: ADOPTED in old.why() and not old.detail("r").running, "r is given up")
         assert not old.serving("r")
+        self.mdcadm("--detail", "--test", "r", code=2)
+        self.mdcadm("--cluster", "--test", code=2)
         assert any(ADOPTED in str(line) for daemon in old.living for line in daemon.lines)
         assert [m.state for m in old.detail("r").members] == ["in_sync", "in_sync"]
 

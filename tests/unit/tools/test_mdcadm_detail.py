@@ -19,6 +19,7 @@ from mdcluster.control.arrays import (
     Waiting,
 )
 from mdcluster.control.status import LinkInfo, WhyData
+from mdcluster.core.waits import Cause
 from mdcluster.tools import cluster, detail
 from mdcluster.tools.output import Output, duration, one_line
 from tests.unit.control.samples import DETAIL, MDSTAT, STATUS, SYNC
@@ -106,6 +107,15 @@ def test_detail_of_a_raid10_with_removed_members() -> None:
 )
 def test_the_exit_codes_of_test(states: str, code: int) -> None:
     assert detail.test_code(raid10(states)) == code
+
+
+@pytest.mark.parametrize(
+    ("cause", "code"),
+    [(Cause.LEASE, 2), (Cause.LEAVING, 2), (Cause.LEFT, 2), (Cause.PAUSED, 0), (Cause.APPLY, 0)],
+)
+def test_an_array_that_this_node_cannot_use_is_not_healthy(cause: Cause, code: int) -> None:
+    wait = Waiting("r", "some reason", cause=cause.value)
+    assert detail.test_code(raid10("UUUU")._replace(waiting=(wait,))) == code
 
 
 def test_a_raid1_is_usable_with_one_member_and_not_without() -> None:
