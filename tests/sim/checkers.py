@@ -34,6 +34,7 @@ from mdcluster.core.model import (
 )
 from tests.sim import exclusive, readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
+from tests.sim.layout import layout_of, size_blocks
 from tests.sim.splitting import Snapshots
 
 if TYPE_CHECKING:
@@ -172,8 +173,7 @@ class Checkers:
             if disk is not None and not disk.plain:
                 self.fail(f"(3) {newest.name} was released, but {disk.path} is not plain")
         for host in self.world.hosts:
-            array = host.md.arrays.get(uuid) if host.md_up and not host.spectator else None
-            if array is not None and not array.closing:  # closing: stopped, and only that
+            if host.md_up and not host.spectator and uuid in host.md.arrays:
                 self.fail(f"(3) {newest.name} was released, but {host.name} runs it")
 
     def not_forgotten(self, uuid: str) -> list[str]:
@@ -194,7 +194,7 @@ class Checkers:
         if not isinstance(was, ArrayState) or not isinstance(state, ArrayState):
             return
         if state.size_sectors > was.size_sectors:
-            self._forget_from(state.uuid, was.size_sectors // BLOCK_SECTORS)
+            self._forget_from(state.uuid, size_blocks(was))
         for member in was.members:
             now = state.member(member.device)
             done = member.replacement and now is not None and now.state is MemberState.IN_SYNC
@@ -215,6 +215,17 @@ class Checkers:
         for seen in known:
             for key in [key for key in seen if key[0] == array and key[1] >= end]:
                 del seen[key]
+
+    def rolled_back(self, state: ArrayState, role: int) -> None:
+        """The administrator has given up the writes that this member lacks."""
+        layout = layout_of(state)
+        elsewhere = {
+            (uuid, block): value
+            for (uuid, block), value in self.acked.items()
+            if uuid == state.uuid and not layout.holds(role, block)
+        }
+        self._forget_from(state.uuid, 0)
+        self.acked.update(elsewhere)
 
     def _nothing_undone(self, entry: Entry) -> None:
         if len(entry.recent) >= RECENT_MAX:
@@ -245,6 +256,7 @@ class Checkers:
         if entry.stamp < self.durable.get(where, ZERO):
             self.fail(f"(2) {host.name}: stored {entry.key} goes back to {entry.stamp}")
         self.durable[where] = entry.stamp
+        self.world.witnesses.persisted(host, entry)
 
     def sending(self, host: Host, effect: Send) -> None:
         """What leaves the host must be durable if it says so."""
@@ -300,6 +312,8 @@ class Checkers:
         if not self._committed(entry):
             self.fail(f"(3) {host.name} takes {entry.key} {entry.stamp} as committed")
         self._shape(entry, newest)
+        self.world.assembler.committed(entry)
+        self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
@@ -386,7 +400,7 @@ class Checkers:
                 f"acknowledged was {acked}"
             )
         self._stable(array, block, value)
-        first = leg.device == array.readable()[0] and not self._failed_here_alone(array, leg)
+        first = leg is array.sources(block)[0] and not self._failed_here_alone(array, leg, block)
         if array.pinned and first and self._failed_elsewhere(array, leg):
             # Others read another member already; this host must still agree with itself,
             # and with whatever any host has read from the same member.
@@ -403,12 +417,14 @@ class Checkers:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
             self.pinned_seen[where] = (value, leg.device)
 
-    def _failed_here_alone(self, array: MdArray, leg: Leg) -> bool:
+    def _failed_here_alone(self, array: MdArray, leg: Leg, block: int) -> bool:
         """Whether this host has gone over to it before that was committed: if it dies now, nobody
         else has read what it was writing there."""
         state = next((s for s in self.newest_committed() if s.uuid == array.uuid), None)
         used = {m.device for m in state.in_sync} if state is not None else set()
-        return any(x.faulty and x.role < leg.role and x.device in used for x in array.legs)
+        roles = array.layout.roles[block]
+        earlier = roles[: roles.index(leg.role)]
+        return any(x.faulty and x.role in earlier and x.device in used for x in array.legs)
 
     def _failed_elsewhere(self, reader: MdArray, leg: Leg) -> bool:
         """Whether another host has gone over to the next member, and this one will any moment."""
@@ -459,14 +475,8 @@ class Checkers:
                     f"(6) {host.name} copies block {block} over a write of {other.name} "
                     f"({'held' if busy[0] in there.held else 'in flight'})"
                 )
-            if other is not host and not (self._holds(there, block) or self._stopped(there)):
+            if other is not host and not self._holds(there, block):
                 self.fail(f"(6) {host.name} copies block {block}, {other.name} does not hold it")
-
-    def _stopped(self, array: MdArray) -> bool:
-        """Its prepared stop is committed. The model keeps such an array; a driver does not."""
-        host = array.host
-        listed = any(s.uuid == array.uuid and host.life in s.running for s in self.newest_arrays())
-        return array.closing and array.uuid in host.shell.stopping.values() and not listed
 
     @staticmethod
     def _holds(array: MdArray, block: int) -> bool:
@@ -546,10 +556,10 @@ class Checkers:
                 if slot != index:
                     others |= bits
         missing = [m for m in state.members if m.by_bitmap] if state is not None else []
-        disks += [d for m in missing if (d := self.world.disk_of(m.device)) is not None]
-        end = state.size_sectors // BLOCK_SECTORS if state is not None else BLOCKS
+        disks += [d for m in missing if (d := self.world.disk_of(m.device)) and not d.rolled_back]
+        end = size_blocks(state) if state is not None else BLOCKS
         for block in _blocks(mine & ~others & (1 << end) - 1):
-            if len({disk.data[block] for disk in disks}) > 1:
+            if len({d.data[block] for d in disks if array.layout.holds(d.role, block)}) > 1:
                 self.fail(f"(7) {host.name} zeroes slot {index}: block {block} still differs")
 
     # --- members, disks ----------------------------------------------------------------------
@@ -631,29 +641,33 @@ class Checkers:
             if isinstance(entry.state, ArrayState):
                 self._compare(entry.state)
 
+    def copies(self, state: ArrayState) -> list[dict[DeviceId, int]]:
+        """By block: what each member in sync with a copy of it holds."""
+        found = ((m.role, self.world.disk_of(m.device)) for m in state.in_sync)
+        disks = {role: disk for role, disk in found if disk and not disk.rolled_back}
+        return [
+            {disk.device: disk.data[block] for role in roles if (disk := disks.get(role))}
+            for block, roles in enumerate(layout_of(state).roles[: size_blocks(state)])
+        ]
+
     def _compare(self, state: ArrayState) -> None:
-        disks = [(m.device, self.world.disk_of(m.device)) for m in state.in_sync]
-        good = [(device, disk) for device, disk in disks if disk is not None]
-        excused = self._under_way(state)
-        size = state.size_sectors // BLOCK_SECTORS
-        for device, disk in good:
-            for block in range(size):
-                acked = self.acked.get((state.uuid, block))
-                if acked is not None and disk.data[block] < acked:
+        copies = self.copies(state)
+        for block, values in enumerate(copies):
+            acked = self.acked.get((state.uuid, block))
+            for device, value in values.items() if acked is not None else ():
+                if value < acked:
                     self.fail(
-                        f"(3) block {block} of {device} has {disk.data[block]}, "
-                        f"acknowledged was {acked}"
+                        f"(3) block {block} of {device} has {value}, acknowledged was {acked}"
                     )
         bits = 0
-        for _, disk in good:
+        for disk in filter(None, (self.world.disk_of(m.device) for m in state.in_sync)):
             for mask in disk.bits:
                 bits |= mask
-        done = size if state.resync_sectors is None else state.resync_sectors // BLOCK_SECTORS
-        for block in range(done):
-            if bits >> block & 1 or block in excused:
-                continue
-            if len({disk.data[block] for _, disk in good}) > 1:
-                values = ", ".join(f"{device}: {disk.data[block]}" for device, disk in good)
+        if state.resync_sectors is not None:
+            copies = copies[: layout_of(state).blocks_below(state.resync_sectors)]
+        excused = self._under_way(state)
+        for block, values in enumerate(copies):
+            if not bits >> block & 1 and block not in excused and len({*values.values()}) > 1:
                 self.fail(f"(6) block {block} differs with no bit set: {values}")
 
     def _under_way(self, state: ArrayState) -> set[int]:

@@ -57,7 +57,7 @@ class Copying:
         array = self.md(effect.array)
         if array is not None and array.sync is not None:
             array.sync.stopping = True
-            if array.jammed and len(last := array.readable()) == 1:
+            if array.jammed and (last := array.last_copies()):
                 array.free_hold(last)  # nobody else would: it stays in use
             if array.sync.copying or array.jammed:
                 self.host.later(500, self.stop_sync, effect)
@@ -156,7 +156,7 @@ class Copying:
         if any(write.block == block for write in under_way) and not sync.interrupted:
             self.host.md_later(1000, self._copy_next, *again)  # md's own barrier
             return
-        sources = [leg for leg in array.legs if leg.in_sync and not leg.faulty]
+        sources = array.sources(block)
         problem = INTERRUPTED if sync.interrupted else "" if sources else "no member in sync"
         if not problem and not sources[0].disk.reads_for(self.host.index):
             problem = "read error"
@@ -164,7 +164,8 @@ class Copying:
             problem = GATE_SHUT
         if problem:
             sync.copying = False
-            self._reached(effect, block * BLOCK_SECTORS, *count, SIZE_SECTORS, problem)
+            position = array.layout.position_sectors(block)
+            self._reached(effect, position, *count, SIZE_SECTORS, problem)
             return
         sync.busy_block = block
         self.world.check.copying(self.host, array, block, sources[0])
@@ -185,7 +186,7 @@ class Copying:
         block = blocks.popleft()
         self.world.check.copying(self.host, array, block, source)
         recovers = sync.kind is SyncKind.RECOVER  # then md writes to who recovers, only
-        targets = [x for x in array.legs if not x.faulty and not (recovers and x.in_sync)]
+        targets = [leg for leg in array.holders(block) if not (recovers and leg.in_sync)]
         if sync.kind in LOOKING:
             self.world.load["blocks_compared"] += 1
             targets = [leg for leg in targets if leg.in_sync and leg.disk.data[block] != value]
@@ -202,7 +203,8 @@ class Copying:
         if problem:
             sync.copying = False
             array.resubmit()
-            self._reached(effect, block * BLOCK_SECTORS, *count, SIZE_SECTORS, problem)
+            position = array.layout.position_sectors(block)
+            self._reached(effect, position, *count, SIZE_SECTORS, problem)
             return
         if sync.kind not in LOOKING:
             array.copied(block)

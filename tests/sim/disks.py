@@ -8,18 +8,13 @@ several blocks, whose bits are then set and cleared together.
 
 from dataclasses import dataclass, field, replace
 
-from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Entry, NodeId
+from mdcluster.core.model import ZERO, ArrayId, ArrayState, DeviceId, Entry, NodeId, Stamp
 
 BLOCK_SECTORS = 128
 BLOCKS = 24
 SIZE_SECTORS = BLOCK_SECTORS * BLOCKS
 SLOTS = 64
 EVERY_HOST = -1
-
-
-def block_range(lo_sectors: int, hi_sectors: int) -> range:
-    """The blocks that [lo, hi) touches."""
-    return range(lo_sectors // BLOCK_SECTORS, -(-min(hi_sectors, SIZE_SECTORS) // BLOCK_SECTORS))
 
 
 def whole_chunks(mask: int, chunk_blocks: int) -> int:
@@ -36,13 +31,10 @@ def mask_of(blocks: range) -> int:
     return sum(1 << block for block in blocks)
 
 
-def first_dirty_sectors(mask: int, from_sectors: int) -> int:
-    """Where the next set bit at or above `from_sectors` begins, or the end of the array."""
-    rest = mask >> (from_sectors // BLOCK_SECTORS)
-    if not rest:
-        return SIZE_SECTORS
-    block = from_sectors // BLOCK_SECTORS + (rest & -rest).bit_length() - 1
-    return max(block * BLOCK_SECTORS, from_sectors)
+def first_dirty_block(mask: int, from_block: int) -> int:
+    """The next set bit at or above this one, or BLOCKS."""
+    rest = mask >> from_block
+    return from_block + (rest & -rest).bit_length() - 1 if rest else BLOCKS
 
 
 @dataclass(slots=True)
@@ -51,6 +43,7 @@ class Disk:
 
     path: str
     device: DeviceId | None = None
+    role: int = -1  # the last one that any md gave it
     nonce: bytes = b""
     superblock: Entry | None = None
     torn: bool = False
@@ -63,6 +56,7 @@ class Disk:
     plain: bool = False  # a superblock without the guard bit
     given_back: bool = False  # and whoever asked for that was told: it is theirs
     native_events: int = 0  # what stock md added to the events while it was theirs
+    rolled_back: bool = False  # an old copy that no array has taken into use yet
     before_nonce: "tuple[DeviceId | None, bytes, Entry | None, bool] | None" = None
 
     def writes_for(self, host: int) -> bool:
@@ -93,6 +87,14 @@ class Disk:
     @property
     def events(self) -> int:
         return (self.superblock.stamp.events if self.superblock else 0) + self.native_events
+
+    @property
+    def newest(self) -> Stamp:
+        """The newest commit of its array in its superblock or its rings."""
+        if self.superblock is None:
+            return ZERO
+        records = (e for e in self.rings.values() if e.key == self.superblock.key)
+        return max(entry.stamp for entry in (self.superblock, *records))
 
     def drop_nonce(self) -> None:
         if self.before_nonce is not None:

@@ -1,19 +1,6 @@
 """Exclusive arrays: their administrators, their invariant, and scenes for planted bugs."""
 
-from random import Random
-
 from mdcluster.core.model import SetExclusive, StartArray, StopArray
-
-SHARE = 0.15
-
-
-def vary(mix, seed):
-    if Random(f"exclusive {seed}").random() < SHARE:
-        # Without be_still: the owner's death ends --readonly, which its checker does not expect.
-        others = tuple(kind for kind in mix.admin if kind != "be_still")
-        mix.admin = others + ("exclusive",) * (2 + len(others))
-        mix.admin_pause_us = 300_000
-        mix.quiet_us += 60_000_000  # the writer role visits each owner
 
 
 def administer(world):
@@ -48,8 +35,7 @@ def check_start(world, host, state):
 
 
 def _can_use(host, uuid):
-    array = host.md.arrays.get(uuid) if host.md_up else None
-    return array is not None and not array.closing
+    return host.md_up and uuid in host.md.arrays
 
 
 def second_activation(run):

@@ -157,16 +157,19 @@ class Faults:
         self._any_host().shut_down()
 
     def stage(self) -> None:
-        """At the next effect of some kind the role moves, or whoever is concerned ends."""
+        """At the next effect of some kind the role moves, or the host stalls or ends."""
 
         def act(host: Host) -> None:
-            kind = self.rng.choice(("hand over", "hand over", "stop", "kill"))
+            kind = self.rng.choice(("hand over", "hand over", "stop", "kill", "freeze"))
             self.world.load["stage_" + kind] += 1
             self.world.say(host, "at this stage:", kind)
             if kind == "hand over":
                 self.world.workload.transfer(at=host)
             elif kind == "stop":
                 host.shut_down()
+            elif kind == "freeze":
+                host.freeze()
+                self.world.after_us(self.rng.randrange(100_000, 3 * SECOND_US), host.thaw)
             else:
                 host.crash()
                 self.world.after_us(self.rng.randrange(20_000, SECOND_US), self.boot, host)

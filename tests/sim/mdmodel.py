@@ -1,6 +1,6 @@
 """md of one host as the kernels behave (KERNEL.md), over the shared disks of the world.
 
-Writes go to every attached member; one that fails is held until `unblock` of that member
+Writes go to every member with a copy; one that fails is held until `unblock` of that member
 *and* `activate`; `activate` releases every held write of the array, whatever it waits for.
 A failed and held write counts as drained for a hold, except since Linux 6.7. Bits of the own slot
 are on disk before the data. A sync with a bitmap copies what is dirty in the own slot, in whole
@@ -12,7 +12,7 @@ is asked, and writes to no other: the bits of dead nodes the driver then copies 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -27,14 +27,8 @@ from mdcluster.core.model import (
     MemberState,
     SyncKind,
 )
-from tests.sim.disks import (
-    BLOCK_SECTORS,
-    Disk,
-    block_range,
-    first_dirty_sectors,
-    mask_of,
-    whole_chunks,
-)
+from tests.sim.disks import BLOCK_SECTORS, Disk, first_dirty_block, mask_of, whole_chunks
+from tests.sim.layout import layout_of
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -91,13 +85,14 @@ class Sync:
 class MdArray:
     """One running array of one host."""
 
-    def __init__(self, host: Host, uuid: ArrayId, slot: int) -> None:
+    def __init__(self, host: Host, state: ArrayState, slot: int) -> None:
         self.host = host
-        self.uuid = uuid
+        self.uuid = state.uuid
+        self.state = state  # the last one that it was to follow
+        self.layout = layout_of(state)
         self.slot = slot
         self.legs: list[Leg] = []
-        self.raid_disks = 0
-        self.size = self.shown = 0  # blocks: used of each member, and of these, for applications
+        self.size = self.shown = 0  # blocks of the array: used, and of these, for applications
         self.resync_from = 0  # reads at or above go to the first member
         self.pinned = False
         self.hold = (0, 0)
@@ -127,6 +122,20 @@ class MdArray:
     def leg(self, device: DeviceId) -> Leg | None:
         return next((leg for leg in self.legs if leg.device == device), None)
 
+    def holders(self, block: int) -> list[Leg]:
+        """The members in use that have a copy of this block, the first copy first."""
+        roles = self.layout.roles[block]
+        return [leg for role in roles for leg in self.legs if leg.role == role and not leg.faulty]
+
+    def sources(self, block: int) -> list[Leg]:
+        return [leg for leg in self.holders(block) if leg.in_sync]
+
+    def last_copies(self, without: Collection[DeviceId] = ()) -> tuple[DeviceId, ...]:
+        """The members that alone have some data in sync."""
+        good = [x for x in self.legs if x.in_sync and not x.faulty and x.device not in without]
+        groups = ([x.device for x in good if x.role in roles] for roles in self.layout.groups)
+        return tuple(dict.fromkeys(group[0] for group in groups if len(group) == 1))
+
     @property
     def shut(self) -> bool:
         return self.readonly or bool(self.shut_by)
@@ -151,14 +160,14 @@ class MdArray:
     @property
     def complete(self) -> bool:
         """Every role has a member that is written, in sync and not faulty."""
-        return sum(1 for leg in self.legs if leg.in_sync and not leg.faulty) >= self.raid_disks
+        return len({x.role for x in self.legs if x.in_sync and not x.faulty}) >= self.layout.disks
 
     @property
     def attended(self) -> bool:
         """Whether bits may go: nobody misses what is written. A kernel counts who recovers."""
         if not self.host.world.quirks.kernel_md:
             return self.complete
-        return sum(1 for leg in self.legs if not leg.faulty) >= self.raid_disks
+        return len({leg.role for leg in self.legs if not leg.faulty}) >= self.layout.disks
 
     @property
     def recovering(self) -> bool:
@@ -195,7 +204,7 @@ class MdArray:
         if write.block >= self.shown and not self.host.world.quirks.kernel_md:
             self.host.workload.write_ended(self, write, acked=False)  # it has shrunk meanwhile
             return
-        targets = [leg for leg in self.legs if not leg.faulty]
+        targets = self.holders(write.block)
         if not targets:
             self.host.world.load["writes_without_member"] += 1
             self.host.workload.write_ended(self, write, acked=False)
@@ -208,6 +217,8 @@ class MdArray:
         for leg in list(targets):
             delay_us = self.host.world.write_delay_us() + leg.disk.slow_us
             self.host.world.after_us(delay_us, self.land, self.host.life, write, leg)
+        for leg in [leg for leg in write.without_bit if leg not in targets]:
+            self.member_error(leg, "write error of the bitmap")
 
     def land(self, life: object, write: Write, leg: Leg) -> None:
         """A leg's write reaches the disk; its return is told to the host when it runs."""
@@ -257,11 +268,10 @@ class MdArray:
     @property
     def misses_a_member(self) -> bool:
         """Whether a write is in flight that does not go to a member attached since."""
-        legs = [leg for leg in self.legs if not leg.faulty]
         return any(
             leg not in (*write.pending, *write.landed, *write.failed)
             for write in self.in_flight
-            for leg in legs
+            for leg in self.holders(write.block)
         )
 
     def _drain(self) -> None:
@@ -283,7 +293,7 @@ class MdArray:
 
     def read(self, block: int) -> tuple[int, Leg] | None:
         """What an application reads now: (value, member); None if no member answers."""
-        legs = [leg for leg in self.legs if leg.in_sync and not leg.faulty]
+        legs = self.sources(block)
         if not self.pinned and block < self.resync_from and len(legs) > 1:
             first = int(self.host.world.rng.random() * len(legs))
             legs = legs[first:] + legs[:first]
@@ -298,7 +308,7 @@ class MdArray:
     def _read_failed(self, leg: Leg) -> None:
         """A kernel sets it faulty by itself; of the last one it tells nothing (docs/KERNEL.md)."""
         kernel = self.host.world.quirks.kernel_md
-        if kernel and self.readable() == (leg.device,):
+        if kernel and leg.device in self.last_copies():
             return
         if kernel:
             self.set_faulty(leg)
@@ -339,6 +349,7 @@ class MdArray:
         self.resubmit()
 
     def attach(self, member: Member, disk: Disk) -> Leg:
+        """A member that joins a running array gets this host's bits."""
         leg = Leg(
             disk,
             member.device,
@@ -346,7 +357,7 @@ class MdArray:
             member.state is MemberState.IN_SYNC,
             member.by_bitmap,
         )
-        if not leg.in_sync:
+        if not leg.in_sync and self.host.md.arrays.get(self.uuid) is self:
             disk.bits[self.slot] |= self.own_bits()
         self.legs.append(leg)
         self.legs.sort(key=lambda one: one.role)
@@ -358,15 +369,14 @@ class MdArray:
 
     def follow(self, state: ArrayState, find: Callable[[DeviceId], Disk | None]) -> str:
         """Bring the members to a committed state; returns what stands against it."""
-        self.raid_disks = state.raid_disks
+        self.state, self.layout = state, layout_of(state)
         self.readonly = state.readonly
         self._follow_chunk(state.bitmap_chunk_sectors // BLOCK_SECTORS)
         self._follow_bitmap(state.writes_bitmap)
-        self.size = state.used_sectors // BLOCK_SECTORS
-        self.shown = state.shown_sectors // BLOCK_SECTORS
-        self.resync_from = (
-            self.size if state.resync_sectors is None else state.resync_sectors // BLOCK_SECTORS
-        )
+        self.size = self.layout.size_blocks(state.used_sectors)
+        self.shown = self.layout.size_blocks(state.shown_sectors)
+        equal = state.resync_sectors
+        self.resync_from = self.size if equal is None else self.layout.blocks_below(equal)
         problem = ""
         for leg in list(self.legs):
             member = state.member(leg.device)
@@ -404,6 +414,7 @@ class MdArray:
             return f"member {member.device} is still blocked"
         leg.in_sync = member.state is MemberState.IN_SYNC
         leg.role, leg.by_bitmap = member.role, member.by_bitmap
+        leg.disk.role = member.role
         return ""
 
     # --- bitmap --------------------------------------------------------------------------
@@ -451,6 +462,10 @@ class MdArray:
             leg.disk.bits[self.slot] |= mask
         return failed
 
+    def load_bits(self) -> None:
+        """At a start, whatever the own slot holds is to be copied."""
+        self.degraded_bits = self.own_bits() if self.bitmap else 0
+
     def own_bits(self) -> int:
         """The own slot as the union over the members."""
         return self.slot_bits((self.slot,))
@@ -463,12 +478,12 @@ class MdArray:
                     mask |= leg.disk.bits[slot]
         return mask
 
-    def set_sync_bits(self, mask: int) -> str:
-        """For a pass; returns what stands against it."""
+    def set_sync_bits(self, mask: int, *, merges: bool) -> str:
+        """For a pass; returns what stands against it. A merge writes the whole own slot."""
         if not self.bitmap:
             return "the array has no bitmap"
         self.sync_bits |= self.whole(mask)
-        failed = self._set_bits(mask)
+        failed = self._set_bits(mask | self.own_bits() * merges)
         for leg in failed:
             self.member_error(leg, "write error of the bitmap")
         return ", ".join(f"write error on {leg.device}" for leg in failed)
@@ -525,11 +540,7 @@ class MdArray:
         """`active`, which alone md takes then; it remembers where these members are not read."""
         refused = {leg.device for leg in self.legs if leg.blocked}
         self.may_go |= set(failed) if self.jammed else set()
-        last = set(self.readable()) - self.may_go
-        on_last = [w for w in self.held if any(leg.device in last for leg in w.failed)]
-        mirrored = len(last) == 1 and len(self.readable()) > 1
-        if mirrored and not any(leg.in_sync for w in on_last for leg in w.landed):
-            refused -= last  # the driver's _failed_on_every_copy
+        refused -= self._failed_on_every_copy()
         if not self.jammed or self.in_flight or refused - self.may_go:
             return
         self.host.world.load["holds_freed"] += 1
@@ -540,21 +551,29 @@ class MdArray:
             self._finish(write)
         self._drain()
 
+    def _failed_on_every_copy(self) -> set[DeviceId]:
+        """As in the kernel driver: last copies, or about to be, whose writes no mirror took."""
+        same_offsets = self.layout.disks % self.layout.copies == 0
+        last = set(self.last_copies(without=self.may_go if same_offsets else ()))
+        taken = [w for w in self.held if any(leg.in_sync for leg in w.landed)]
+        return last - {leg.device for write in taken for leg in write.failed}
+
     # --- sync ----------------------------------------------------------------------------
 
     def plan(self, sync: Sync, lo: int, hi: int) -> int:
         """Blocks to copy in [lo, hi): all, or (as md's NEEDED bits) what was set or degraded."""
-        mask = mask_of(block_range(lo, hi))
+        mask = mask_of(self.layout.blocks_in(lo, hi)) & (1 << self.size) - 1
         targets = [leg for leg in self.legs if not leg.in_sync and not leg.faulty]
         new = sync.kind is SyncKind.RECOVER and not all(leg.by_bitmap for leg in targets)
         whole = new or sync.kind in LOOKING or not self.bitmap
         return mask if whole else mask & (self.sync_bits | self.degraded_bits)
 
     def next_dirty(self, from_sectors: int) -> int:
-        sync, end = self.sync, self.size * BLOCK_SECTORS
-        if sync is None:
-            return end
-        return min(first_dirty_sectors(self.plan(sync, 0, end), from_sectors), end)
+        """The next sync position with something to copy, or the end."""
+        sync, end = self.sync, self.state.used_sectors
+        mask = self.plan(sync, 0, end) if sync else self.sync_bits | self.degraded_bits
+        block = first_dirty_block(mask, self.layout.blocks_below(from_sectors))
+        return max(self.layout.position_sectors(block), from_sectors) if block < self.size else end
 
     def copied(self, block: int) -> None:
         """A block was made equal: with the last of its chunk, the bits may go."""

@@ -604,7 +604,12 @@ PLANTED: dict[str, Planted] = {
     "listed_life_starts_anew": Planted(
         ((Departures, "not_running", _started_anew),),
         scenes.mix_of(scenes.stopped_behind_its_back, **KERNEL),
-        "no bit set",
+        "(6)",
+    ),
+    "replacement_lacks_the_bits_of_a_stopped_node": Planted(
+        ((Pass, "_hands_on_bits", False),),
+        scenes.mix_of(splitting.replaced_while_stopped, assume_clean=True),
+        "acknowledged was",
     ),
     "a_pause_is_forgotten": Planted(
         ((ArrayState, "still", property(lambda self: self.readonly)),),

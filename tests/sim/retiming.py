@@ -5,9 +5,6 @@ from dataclasses import replace
 from mdcluster.core.events import TimingChanged
 from mdcluster.core.joint_timing import values_of
 
-SHARE = 0.15
-"""Of all seeds."""
-
 
 def longer(timing):
     """Leases that outlast a whole election on `timing`."""

@@ -59,13 +59,15 @@ from mdcluster.core.model import (
     ArrayState,
     Claim,
     DeviceId,
+    Entry,
     NewMember,
     Slot,
     Stamp,
 )
 from tests.sim.copying import GATE_SHUT, Copying
-from tests.sim.disks import BLOCK_SECTORS, SIZE_SECTORS, Disk, block_range, mask_of
+from tests.sim.disks import Disk, mask_of
 from tests.sim.mdmodel import MdArray
+from tests.sim.stopping import StoppedArray
 
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
@@ -80,7 +82,8 @@ class ArrayShell(Copying):
         self.queues: dict[str, deque[Callable[[], None]]] = {}
         self.busy: set[str] = set()
         self.nonces: dict[int, list[Disk]] = {}
-        self.stopping: dict[int, ArrayId] = {}
+        self.stopped: dict[ArrayId, StoppedArray] = {}
+        self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
         self.gone = False
         entries = host.store.entries.values()
@@ -112,9 +115,8 @@ class ArrayShell(Copying):
         """A superblock under way at the crash may be torn; a stop under way goes either way."""
         self.gone = True
         for array in list(self.host.md.arrays.values()) if self.host.outlives else ():
-            prepared = array.uuid in self.stopping.values()
             busy = array.in_flight or (array.sync is not None and array.sync.copying)
-            if array.closing and not busy and (prepared or self.world.rng.random() < 0.5):
+            if array.closing and not busy and self.world.rng.random() < 0.5:
                 self.world.load["stopped_unseen"] += 1
                 self._stop_array(array)
             array.closing = False
@@ -135,6 +137,8 @@ class ArrayShell(Copying):
         if isinstance(effect, ForgetPrepared):
             self._forget(effect.op)
             return
+        if isinstance(effect, PrepareDevices):
+            self._note_round(effect)
         if isinstance(effect, HoldRange | LimitSync):
             self._put(effect.array, lambda: self._launch(effect))
         else:
@@ -199,7 +203,9 @@ class ArrayShell(Copying):
             return
         disks = [(m.device, self.world.disk_of(m.device)) for m in state.writable]
         for _, disk in disks:
-            if disk is not None and disk.writes_for(self.host.index) and _takes(disk, state):
+            if disk is None or _is_old_copy(disk, effect):
+                continue
+            if disk.writes_for(self.host.index) and _takes(disk, state):
                 self.world.check.disk_written(self.host, disk)
                 disk.rings[self.host.node, state.uuid] = entry
         if not self.gate_lets_through():
@@ -225,6 +231,8 @@ class ArrayShell(Copying):
                 failed.append((device, "the disk is not to be found"))
             elif not disk.writes_for(self.host.index):
                 failed.append((device, "write error"))
+            elif _is_old_copy(disk, effect):
+                failed.append((device, "it is an old copy"))
             elif not _takes(disk, entry.state):
                 if isinstance(entry.state, ArrayState) and entry.state.released:
                     written.append(device)  # plain already: left alone
@@ -304,9 +312,11 @@ class ArrayShell(Copying):
             problem = "the array is open" if array and (array.mounted or array.held) else ""
             self.done(effect, Prepared(effect.op, problem, (), ()))
             return
-        if effect.stopping or effect.readonly:
-            prepare = self._prepare_shut if effect.readonly else self._prepare_stop
-            self.done(effect, prepare(effect))
+        if effect.readonly:
+            self.done(effect, self._prepare_shut(effect))
+            return
+        if effect.stopping:
+            self._prepare_stop(effect)
             return
         array = None if effect.claims else self.md(effect.array)
         if array and any(leg.faulty for write in array.in_flight for leg in write.pending):
@@ -337,16 +347,55 @@ class ArrayShell(Copying):
             return None, "its superblock is torn"
         return disk.superblock.stamp, ""
 
-    def _prepare_stop(self, effect: PrepareDevices) -> Prepared:
+    def _note_round(self, effect: PrepareDevices) -> None:
+        """As the executor: a round about devices shows that earlier stops are over."""
+        if effect.stopping:
+            self.stop_rounds[effect.op] = effect.array
+        elif not (effect.readonly or effect.check_unused) and effect.array in self.stopped:
+            self._put(effect.array, lambda: self._void_stops(effect.array))
+
+    def _void_stops(self, uuid: ArrayId) -> None:
+        if stopped := self.stopped.get(uuid):
+            for op in stopped.ops:
+                self.stop_rounds.pop(op, None)
+            stopped.ops.clear()
+        self._free(uuid)
+
+    def _prepare_stop(self, effect: PrepareDevices) -> None:
         array = self.md(effect.array)
         if array is not None:
-            busy = array.in_flight or array.held or array.waiting
-            if busy or array.mounted or self.world.rng.random() < 0.1:
-                return Prepared(effect.op, "the array is open", (), ())
+            busy = array.in_flight or array.waiting or array.failure_held
+            if not array.closing and (busy or array.mounted or self.world.rng.random() < 0.1):
+                self.done(effect, Prepared(effect.op, "the array is open", (), ()))
+                return
+            if self._drains(array, self._prepare_stop, effect):
+                return
             self.world.check.stop_prepared(self.host, effect.array)
-            array.closing = True
-            self.stopping[effect.op] = effect.array
-        return Prepared(effect.op, "", (), ())
+            self.stopped[effect.array] = StoppedArray.of(array)
+            array.young_bits = 0
+            array.clean_bits()
+            self._stop_array(array)
+        self.stopped.setdefault(effect.array, StoppedArray()).ops.add(effect.op)
+        self.done(effect, Prepared(effect.op, "", (), ()))
+
+    def _stays_stopped(self, entry: Entry) -> bool:
+        stopped = self.stopped.get(ArrayId(entry.key))
+        if stopped is None:
+            return False
+        stopped.note(entry.state)
+        if stopped.outlasts(entry) and self.host.life in entry.state.running:
+            self.world.load["commits during a prepared stop"] += 1
+            return True
+        stopped.ops.clear()
+        return False
+
+    def _restart(self, uuid: ArrayId, op: int) -> None:
+        """The round was abandoned. A start that fails is tried again."""
+        if stopped := self.stopped.get(uuid):
+            stopped.ops.discard(op)
+            if not stopped.ops and stopped.state is not None and self._bring(stopped.state):
+                self.host.later(400_000, self._put, uuid, lambda: self._restart(uuid, op))
+        self._free(uuid)
 
     def _prepare_shut(self, effect: PrepareDevices) -> Prepared:
         """Read-only, as long as nobody has it open."""
@@ -362,13 +411,10 @@ class ArrayShell(Copying):
         return Prepared(effect.op, "", (), ())
 
     def _forget(self, op: int) -> None:
-        for shut in self.host.md.arrays.values():
+        for shut in (*self.host.md.arrays.values(), *self.stopped.values()):
             shut.shut_by.discard(op)
-        uuid = self.stopping.pop(op, None)
-        array = self.md(uuid) if uuid is not None else None
-        if array is not None:
-            array.closing = False
-            array.resubmit()
+        if uuid := self.stop_rounds.pop(op, None):
+            self._put(uuid, lambda: self._restart(uuid, op))
 
     def _apply(self, effect: Apply) -> None:
         entry = effect.entry
@@ -377,7 +423,7 @@ class ArrayShell(Copying):
             self.done(effect, Applied(entry.key, entry.stamp, "the disks are gone"))
             return
         problem = ""
-        if isinstance(state, ArrayState):
+        if isinstance(state, ArrayState) and not self._stays_stopped(entry):
             array = self.md(state.uuid)
             if array is not None:
                 array.freeze_to_fail(state)
@@ -407,6 +453,7 @@ class ArrayShell(Copying):
         if host.life not in state.running:
             if array is not None:
                 self._stop_array(array)
+            self.stopped.pop(state.uuid, None)
             return ""
         if array is not None:
             array.caught_up = True
@@ -418,15 +465,20 @@ class ArrayShell(Copying):
             return "the commit lists no bitmap slot for this life"
         if host.spectator:
             return ""  # listed by what the daemon before has prepared: it leaves
-        array = MdArray(host, state.uuid, slot.index)
+        array = MdArray(host, state, slot.index)
         if self.is_fresh(state.uuid, slot):
             self._clear_slot(state, slot.index)
         problem = array.follow(state, self.find)
         if problem:
             return problem
         self.world.check.assembled(host, array, state)
+        array.load_bits()
         host.md.arrays[state.uuid] = array
+        self.slots_known.add((state.uuid, slot))
         self.world.load["assembled"] += 1
+        if stopped := self.stopped.pop(state.uuid, None):
+            stopped.restore(array)
+            self.world.load["restarted after a prepared stop"] += 1
         return problem
 
     def is_fresh(self, array: ArrayId, slot: Slot) -> bool:
@@ -452,6 +504,7 @@ class ArrayShell(Copying):
             if self._drains(array, self._leave, effect):
                 return
             self._stop_array(array)
+        self.stopped.pop(effect.array, None)
         self.done(effect, ArrayLeft(effect.array, clean))
 
     def _drains(self, array: MdArray, again: Callable[[Any], None], effect: Effect) -> bool:
@@ -467,7 +520,6 @@ class ArrayShell(Copying):
 
     def _stop_array(self, array: MdArray) -> None:
         array.note_torn()
-        self.stopping = {op: uuid for op, uuid in self.stopping.items() if uuid != array.uuid}
         for write in array.held + array.waiting:
             self.host.workload.write_ended(array, write, acked=False)
         array.held, array.waiting = [], []
@@ -497,6 +549,8 @@ class ArrayShell(Copying):
         array = self.md(effect.array)
         if array is not None:
             array.activate()
+        elif effect.array in self.stopped:
+            self.stopped[effect.array].activated = True
         self.done(effect, None)
 
     def _probe(self, effect: ProbeMember) -> None:
@@ -512,6 +566,7 @@ class ArrayShell(Copying):
         array = self.md(effect.array)
         lo, hi = effect.lo_sectors, effect.hi_sectors
         if array is None:
+            self._note_hold(effect)
             self.done(effect, Held(effect.array, lo, hi, True, ""))
             return
         held = array
@@ -525,9 +580,14 @@ class ArrayShell(Copying):
         else:
             array.hold_range(lo, hi, drained)
 
+    def _note_hold(self, effect: HoldRange) -> None:
+        if effect.array in self.stopped:
+            self.stopped[effect.array].hold = effect.lo_sectors, effect.hi_sectors
+
     def _hold_late(self, effect: HoldRange, drained: Callable[[], None]) -> None:
         array = self.md(effect.array)
         if array is None:  # stopped meanwhile
+            self._note_hold(effect)
             drained()
         else:
             array.hold_range(effect.lo_sectors, effect.hi_sectors, drained)
@@ -543,6 +603,8 @@ class ArrayShell(Copying):
         if array is not None:
             array.pinned = effect.on
             self.world.check.pinned(self.host, array)
+        elif effect.array in self.stopped:
+            self.stopped[effect.array].pinned = effect.on
         self.done(effect, None)
 
     # --- bitmap --------------------------------------------------------------------------
@@ -552,15 +614,14 @@ class ArrayShell(Copying):
         if array is None:
             event = BitsSet(effect.array, effect.serial, 0, "the array does not run here")
         else:
-            problem = array.set_sync_bits(mask)
-            needed = array.sync_bits | array.degraded_bits
-            end = array.size * BLOCK_SECTORS
-            next_dirty = array.next_dirty(0) if array.sync else min(_first(needed), end)
-            event = BitsSet(effect.array, effect.serial, next_dirty, problem)
+            problem = array.set_sync_bits(mask, merges=isinstance(effect, MergeBits))
+            event = BitsSet(effect.array, effect.serial, array.next_dirty(0), problem)
         self.done(effect, event)
 
     def _set_bits(self, effect: SetBits) -> None:
-        self._bits_answer(effect, mask_of(block_range(effect.lo_sectors, effect.hi_sectors)))
+        array = self.md(effect.array)
+        blocks = array.layout.blocks_in(effect.lo_sectors, effect.hi_sectors) if array else range(0)
+        self._bits_answer(effect, mask_of(blocks))
 
     def _merge_bits(self, effect: MergeBits) -> None:
         array = self.md(effect.array)
@@ -592,6 +653,15 @@ def _takes(disk: Disk, state: object) -> bool:
     return bool(disk.nonce) and not state.released
 
 
+def _is_old_copy(disk: Disk, effect: WriteSuperblocks) -> bool:
+    """As mdcluster.members.area: such a member gets neither a ring record nor a superblock."""
+    member = effect.entry.state.member(disk.device)
+    if member is None or disk.superblock is None or disk.plain:
+        return False
+    has_data = member in effect.entry.state.in_sync or member.recovery_sectors > 0
+    return disk.newest < (effect.projected if has_data else member.left_at)
+
+
 def _adoptable(disk: Disk, adopt: AdoptArray) -> bool:
     ours = disk.superblock is not None and disk.superblock.key == adopt.array
     return ours and disk.plain and disk.events == adopt.events
@@ -610,7 +680,3 @@ def _queue_of(effect: Effect) -> str:
         return f"{kind} {effect.op}"
     array: str = effect.array  # type: ignore[union-attr]
     return f"{kind} {array}" if isinstance(effect, Hasten | HoldRange | LimitSync) else array
-
-
-def _first(mask: int) -> int:
-    return SIZE_SECTORS if not mask else ((mask & -mask).bit_length() - 1) * BLOCK_SECTORS

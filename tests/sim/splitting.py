@@ -1,16 +1,20 @@
 """Snapshots: administrators who split and rejoin, invariant 11, and scenes for planted bugs."""
 
+from functools import partial
+
+from mdcluster.core.effects import PrepareDevices
+from mdcluster.core.events import Prepared
 from mdcluster.core.model import (
+    AddMember,
     ArrayState,
     ForgetSnapshot,
     ReAddMember,
+    ReplaceMember,
     SetSnapshotReader,
     SplitMember,
+    StopArray,
 )
 from tests.sim.disks import BLOCK_SECTORS
-
-SHARE = 0.15
-"""Of the seeds."""
 
 
 class Snapshots:
@@ -120,3 +124,42 @@ def re_added(run):
     """Somebody takes the snapshot for a failed member."""
     _split_last(run.world)
     run.world.after_us(1_000_000, run.world.workload.re_add_member)
+
+
+def replaced_while_stopped(run):
+    """During a split, a node sits in an abandoned stop while the remaining disk is replaced.
+
+    Its writes since the split are marked only in its own slot, on the old disk.
+    """
+    world, load = run.world, run.world.workload
+    uuid, spare = load.arrays[0], load.new_member(world.add_disk("/disk/new").path)
+    node, busy = [host for host in world.hosts if not host.gate_open()]
+
+    def stop():
+        load.io_until_us = 0  # nobody writes these blocks anew
+        world.after_us(100_000, load.wish, StopArray(uuid))
+        busy.shell.starters[PrepareDevices] = partial(_refuse_stop, busy.shell)
+        node.shell._forget = lambda _: None  # the Abandon is lost
+
+    def rejoin():
+        state = world.array(uuid)
+        if state.snapshot is None or state.sync is not None or state.member(spare.device).role < 0:
+            return
+        world.check.snapshots._ending.add(state.snapshot.uuid)
+        path = load.paths[state.snapshot.device]
+        load.wish(ReAddMember(uuid, state.snapshot.device, path, snapshot=state.snapshot.uuid))
+
+    load.wish(AddMember(uuid, spare), force=True)
+    first = world.array(uuid).in_sync[0].device
+    world.after_us(300_000, _split_last, world)
+    world.after_us(1_000_000, stop)
+    world.after_us(1_500_000, load.wish, ReplaceMember(uuid, first))
+    world.after_us(3_500_000, rejoin)
+
+
+def _refuse_stop(shell, effect):
+    """The array is opened between the check for users and the stop."""
+    if effect.stopping and not effect.check_unused:
+        shell.done(effect, Prepared(effect.op, "the array is open", (), ()))
+    else:
+        shell._prepare(effect)

@@ -9,56 +9,21 @@ from typing import TYPE_CHECKING
 
 from mdcluster.core.events import Line, LinesChanged
 from mdcluster.core.timing import Timing
-from tests.sim import exclusive, retiming, splitting
+from tests.sim import retiming
 from tests.sim.checkers import Violation
-from tests.sim.disks import BLOCK_SECTORS, BLOCKS
+from tests.sim.disks import BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
 from tests.sim.hosts import Core, Host
 from tests.sim.network import Weather
+from tests.sim.verbs import CHANGE_VOTERS, VERBS, draw_verbs
+from tests.sim.workload import RAID10_SHAPES
 from tests.sim.world import SIM_TIMING, WATCHDOG_TIMING, Quirks, World
 
 if TYPE_CHECKING:
     from tests.sim.words import Words
 
-ADMIN = (
-    "fail_member",
-    "remove_member",
-    "re_add_member",
-    "re_add_member",
-    "add_member",
-    "add_member",
-    "replace_member",
-    "stop_or_start",
-    "look",
-    "raid_disks",
-    "size",
-    "transfer",
-    "reload",
-    "admit_again",
-    "create_another",
-    "release_or_adopt",
-    "release_or_adopt",
-)
-
-
-STILL = 0.3
-"""In how many seeds arrays are paused, or made read-only, and back."""
-ERASURES = 0.2
-"""In how many seeds devices are erased, or somebody tries to."""
-LOOKS = 0.15
-"""In how many seeds members are checked and repaired more often than others do."""
-COMING_BACK = 0.3
-"""In how many seeds members that failed are added again more often than in others."""
-REPLACING = 0.2
-"""In how many seeds members are replaced by a spare that was added for it."""
-ROLES = 0.1
-"""In how many seeds voters become spectators, and voters again."""
-PER_NODE = 0.25
-"""In how many seeds arrays are stopped and started on single nodes."""
-NO_BITMAP = 0.2
-"""In how many seeds bitmaps are removed and added."""
-RESHAPES = 0.1
-"""In how many seeds arrays change their size and shape more often than in others."""
+RAID10 = 0.3
+"""In how many seeds the first arrays are raid10."""
 SLOW_STORES = 0.2
 """In how many seeds state directories are slow at times."""
 WATCHDOGS = 0.2
@@ -72,6 +37,7 @@ class Mix:
     hosts: int = 3
     spectators: int = 0
     disks: int = 2
+    raid10: tuple[int, int, int] | None = None  # one of RAID10_SHAPES, in place of `disks`
     spares: int = 0
     arrays: int = 1
     assume_clean: bool = False
@@ -104,9 +70,9 @@ def random_mix(seed: int) -> Mix:
         in_order=rng.random() < 0.6,
     )
     faults = tuple(rng.sample(FAULTS, rng.randrange(1, 8)))
-    admin = tuple(rng.sample(ADMIN, rng.randrange(0, len(ADMIN))))
-    if "lost_state" in faults:  # of a shrinking set of voters it might be a majority
-        admin = tuple(kind for kind in admin if kind != "reload")
+    admin = draw_verbs(rng)
+    if "lost_state" in faults:
+        admin = tuple(kind for kind in admin if kind not in CHANGE_VOTERS)
     outlives = rng.random() < 0.4
     quirks = Quirks(
         local_fault=rng.choice(("fail", "fail", "leave")),
@@ -135,7 +101,7 @@ def random_mix(seed: int) -> Mix:
         faults=faults,
         fault_pause_us=rng.choice((300_000, 700_000, 1_500_000, 3_000_000)),
         admin=admin,
-        admin_pause_us=rng.choice((500_000, 1_500_000)),
+        admin_pause_us=rng.choice((300_000, 500_000, 1_500_000)),
         fence_by_hand=rng.random() < 0.2,
         drift=rng.random() < 0.5,
         late_voter=rng.random() < 0.3 and "lost_state" not in faults,
@@ -144,38 +110,15 @@ def random_mix(seed: int) -> Mix:
     if late_rng.random() < WATCHDOGS:
         mix.timing = WATCHDOG_TIMING
         mix.quiet_us += (WATCHDOG_TIMING.watchdog_fence_ms or 0) * 1000
-    if late_rng.random() < STILL:
-        mix.admin = (*mix.admin, "be_still")
+    if "exclusive" in admin:
+        mix.quiet_us += 60 * SECOND_US  # the writer role visits each owner
+    if late_rng.random() < RAID10:
+        mix.raid10 = late_rng.choice(RAID10_SHAPES)
     mix.dry_runs = late_rng.random() < 0.5
-    if late_rng.random() < ERASURES:
-        mix.admin = (*mix.admin, "erase", "erase")
-    if late_rng.random() < LOOKS:
-        mix.admin = (*mix.admin, "look", "look")
-    if late_rng.random() < COMING_BACK:
-        mix.admin = (*mix.admin, "come_back", "come_back")
-    if late_rng.random() < REPLACING:
-        mix.admin = (*mix.admin, "replace_soon", "replace_soon")
-    if late_rng.random() < ROLES and "lost_state" not in faults:
-        mix.admin = (*mix.admin, "roles", "roles")
+    mix.bitmap = "toggle_bitmap" not in admin or late_rng.random() < 0.7
+    mix.faults += ("store_slow",) * (late_rng.random() < SLOW_STORES)
     quirks.stalls = late_rng.random() < 0.5
-    if Random(f"timings {seed}").random() < retiming.SHARE:
-        mix.admin = (*mix.admin, *["timings"] * (1 + len(mix.admin) // 3))
-    mix.faults += ("store_slow",) * (Random(f"slow {seed}").random() < SLOW_STORES)
-    if Random(f"split {seed}").random() < splitting.SHARE:
-        mix.admin += ("split",) * (1 + len(mix.admin) // 2)
-    _vary_arrays(mix, Random(seed * 69_069 + 11))
-    exclusive.vary(mix, seed)
     return mix
-
-
-def _vary_arrays(mix: Mix, rng: Random) -> None:
-    if rng.random() < PER_NODE:
-        mix.admin += ("stop_or_start_on_node",) * 4
-    if rng.random() < NO_BITMAP:
-        mix.admin += ("toggle_bitmap",) * 3
-        mix.bitmap = rng.random() < 0.3
-    if rng.random() < RESHAPES:
-        mix.admin += ("size", "raid_disks") * 3
 
 
 class Run:
@@ -204,10 +147,13 @@ class Run:
         self.world.fence_by_hand = self.mix.fence_by_hand
         self.rng = self.world.rng
         self.faults = Faults(self.world, self.boot)
-        self.trouble = False
         self._people()
         if self.mix.setup is not None:
             self.mix.setup(self)
+
+    @property
+    def trouble(self) -> bool:
+        return self.world.trouble
 
     def _people(self) -> None:
         mix, world = self.mix, self.world
@@ -247,7 +193,7 @@ class Run:
         self._often()
         self._sweep()
         world.run_until(trouble_at_us)
-        self.trouble = True
+        world.trouble = True
         if mix.script is not None:
             mix.script(self)
         self._next_fault()
@@ -262,8 +208,9 @@ class Run:
         return world
 
     def _create(self) -> None:
+        mix = self.mix
         self.world.workload.create(
-            self.mix.disks, spares=self.mix.spares, assume_clean=self.mix.assume_clean
+            mix.disks, spares=mix.spares, assume_clean=mix.assume_clean, raid10=mix.raid10
         )
 
     def _often(self) -> None:
@@ -291,18 +238,15 @@ class Run:
             state = world.array(uuid)
             if state is None or not state.active:
                 continue
-            disks = [d for m in state.in_sync if (d := world.disk_of(m.device)) is not None]
-            blocks = range(state.size_sectors // BLOCK_SECTORS)
-            told = [block for block in blocks if (uuid, block) not in world.workload.undefined]
-            for disk in disks[1:]:
-                if any(disk.data[block] != disks[0].data[block] for block in told):
-                    world.check.fail(f"(6) members differ at the end: {disk.path}")
+            for block, values in enumerate(world.check.copies(state)):
+                if (uuid, block) not in world.workload.undefined and len({*values.values()}) > 1:
+                    world.check.fail(f"(6) members differ at the end: block {block}: {values}")
 
     # --- the quiet end ---------------------------------------------------------------------
 
     def _heal(self) -> None:
-        self.trouble = False
         world = self.world
+        world.trouble = False
         world.say(None, "all faults heal")
         world.network.weather = Weather()
         world.network.heal()
@@ -332,6 +276,7 @@ class Run:
         self.world.after_us(SECOND_US, self._admit)
         self.world.workload.admit_again()
         self.world.workload.go_on()
+        self.world.assembler.heal()
         for host in self.world.hosts:
             if host.up and host.gave_up:
                 host.crash()
@@ -409,21 +354,9 @@ class Run:
             return
         pause_us = self.mix.admin_pause_us
         self.world.after_us(self.rng.randrange(pause_us // 4, pause_us * 2), self._next_wish)
-        kind = self.rng.choice(self.mix.admin)
-        if kind == "reload":
-            self._reload_some()
-        elif kind == "timings":
-            retiming.edit_files(self)
-        elif kind == "exclusive":
-            exclusive.administer(self.world)
-        elif kind == "split":
-            self.world.check.snapshots.split_or_rejoin()
-        elif kind == "roles":
-            self._change_roles()
-        else:
-            getattr(self.world.workload, kind)()
+        VERBS[self.rng.choice(self.mix.admin)](self)
 
-    def _reload_some(self) -> None:
+    def reload_some(self) -> None:
         """Files differ between nodes for a while; voters come and go in any order."""
         voters = self.rng.randrange(2, self.mix.hosts + self.mix.late_voter + 1)
         lines = self._lines(max(voters, 2))
@@ -435,7 +368,7 @@ class Run:
             if not host.boots and host.knows(host.name):
                 self.world.after_us(self.rng.randrange(1, 300_000), self.boot, host)
 
-    def _change_roles(self) -> None:
+    def change_roles(self) -> None:
         """Some voters, perhaps all but one, are to be spectators; not every node hears of it."""
         if not self.world.check.seen:
             return  # before the bootstrap: `_other_roles` needs all first voters to be founders

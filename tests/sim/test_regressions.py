@@ -2,16 +2,19 @@
 
 import pytest
 
+from mdcluster.core.events import Prepared
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import FailMember, RemoveMember
+from mdcluster.core.model import FailMember, RemoveMember, StopArray
 from tests.sim.checkers import Checkers
 from tests.sim.cores import node_core
+from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
-from tests.sim.mdmodel import Sync
+from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import Weather
 from tests.sim.planted import Planted, planted
 from tests.sim.scenes import _both_ways, _others, _writer, mix_of
+from tests.sim.shell import ArrayShell
 from tests.sim.swarm import run_seed
 from tests.sim.world import Quirks
 
@@ -64,6 +67,58 @@ def member_removed_as_recovery_begins(run):
     remove()
 
 
+def stopped_node_misses_the_commit(run):
+    """A node is cut off after preparing its stop. The next writer fails a member without it."""
+    world, writer = run.world, _writer(run)
+    follower, stopped = _others(run, writer)
+    uuid, host = world.workload.arrays[0], world.hosts[stopped]
+
+    def cut():
+        if host.life in world.check.newest_seen[uuid].state.running:
+            world.after_us(100, cut)
+            return
+        world.network.cut_pairs(_both_ways(stopped, writer, follower))
+        world.after_us(50_000, world.hosts[writer].crash)
+        world.after_us(60_000, world.hosts[writer].boot)
+        world.after_us(2 * SECOND_US, next(iter(world.disks.values())).bad_writes.add, EVERY_HOST)
+
+    world.workload.wish(StopArray(uuid, host.node))
+    cut()
+
+
+def last_copy_and_spare_fail_in_recovery(run):
+    """Between two windows, the only member in sync and the recovering one refuse all writes."""
+    world, writer = run.world, run.world.hosts[_writer(run)]
+    world.workload.pause_us = 4_000
+    uuid = world.workload.arrays[0]
+
+    def fail():
+        sync = writer.md.arrays[uuid].sync
+        if sync is None or sync.copying or not sync.has_thread:
+            world.after_us(1_000, fail)
+            return
+        for disk in world.disks.values():
+            disk.bad_writes.add(EVERY_HOST)
+            world.after_us(300_000, disk.mend)
+
+    for index in _others(run, writer.index):
+        world.hosts[index].holds_late_us = 100_000
+    world.workload.wish(FailMember(uuid, world.array(uuid).in_sync[-1].device, "told to"))
+    fail()
+
+
+def prepare_without_stopping(self, effect):
+    self.done(effect, Prepared(effect.op, "", (), ()))
+
+
+def free_unless_last_copy_refused(self, failed, free_hold=MdArray.free_hold):
+    last = [self.leg(device) for device in self.readable()]
+    if len(last) > 1 or last[0].device in failed or not last[0].blocked:
+        free_hold(self, failed)
+    elif self.jammed:
+        self.may_go.update(failed)
+
+
 def hasten_only_with_faulty_member(self, state, others, hasten=Replica._hasten):
     if any(member.state == "faulty" for member in getattr(state, "members", ())):
         hasten(self, state, others)
@@ -108,6 +163,24 @@ REVERTED = {
         ),
         "move holds at once",
         seeds=300,
+    ),
+    "array_runs_through_prepared_stop": Planted(
+        ((ArrayShell, "_prepare_stop", prepare_without_stopping),),
+        mix_of(stopped_node_misses_the_commit, assume_clean=True),
+        "still uses",
+    ),
+    "last_copy_blocks_failure_of_spare": Planted(
+        ((MdArray, "free_hold", free_unless_last_copy_refused),),
+        mix_of(
+            last_copy_and_spare_fail_in_recovery,
+            disks=2,
+            spares=1,
+            assume_clean=True,
+            trouble_us=2 * SECOND_US,
+            quiet_us=6 * SECOND_US,
+            quirks=Quirks(stalls=True),
+        ),
+        "holds writes of a failure",
     ),
     "removed_member_blocks_range_move": Planted(
         ((Replica, "_hasten", hasten_only_with_faulty_member),),

@@ -14,7 +14,7 @@ from tests.unit.md.trace_replay import SERIES, Differs, recorded, replay
 SETTLED_S: Final = 0.02
 """Nothing in the model takes real time, but its answers pass through the event loop."""
 NOT_MODELLED: Final = ("raid10", "spectator")
-"""Every member of a model's array has every block; spectators are left to the other tests."""
+"""The model stores raid10 blocks under their array numbers; spectators have other tests."""
 
 DIFFERS: Final = {
     "last good member": (11, "its refused write ends with the next activate"),
@@ -23,7 +23,6 @@ DIFFERS: Final = {
     "resync meets a bad member": (18, "what a write missed is copied once more"),
     "a member faulty in a resync": (17, "degraded, it is to be copied again all the same"),
     "added by bitmap": (14, "a kernel copies a chunk more than the model"),
-    "own bits of before": (7, "the model's md may forget them: worse, on purpose"),
     "spare": (4, "the model's md knows nothing of spares"),
     "replacement": (13, "a kernel's md ends the use of the old one as it takes the new one in"),
     "a degraded array's bits": (8, "a driver tells of none that md has set by itself"),

@@ -36,7 +36,7 @@ from mdcluster.md.driver import (
 )
 from tests.sim.checkers import Checkers
 from tests.sim.copying import BESIDE_RECOVERY, GATE_SHUT
-from tests.sim.disks import BLOCK_SECTORS, SLOTS, Disk, first_dirty_sectors
+from tests.sim.disks import BLOCK_SECTORS, SLOTS, Disk
 from tests.sim.hosts import Core, Host
 from tests.sim.mdmodel import Leg, MdArray, Write
 from tests.sim.network import Weather
@@ -281,11 +281,7 @@ class ModelBench:
         return ""
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        md = self._array
-        if md.sync is not None:
-            return md.next_dirty(from_sectors)
-        needed = first_dirty_sectors(md.sync_bits | md.degraded_bits, from_sectors)
-        return min(needed, md.size * BLOCK_SECTORS)
+        return self._array.next_dirty(from_sectors)
 
     # --- what is seen --------------------------------------------------------------------------
 
@@ -304,7 +300,7 @@ class ModelBench:
             md.sync.kind if md.sync else None,
             max(md.sync.position, self._begun_sectors) if md.sync else 0,
             0,
-            md.raid_disks,
+            md.layout.disks,
             md.size * BLOCK_SECTORS,
             md.shown * BLOCK_SECTORS,
             md.shut,

@@ -77,6 +77,8 @@ class Witnesses:
         self.settings = {}
         self.wanted = None
         self.marks = {}  # by node: the term after the one in which it continued alone
+        self._waived = {}  # by process: the peer whose vote it casts, until that one connects
+        self._stored_alone = set()
 
     def new(self, last_man_standing=False):
         name = f"witness-{len(self.storages)}"
@@ -123,7 +125,16 @@ class Witnesses:
             return
         self.marks[host.node] = ledger.term + 1
         self.world.load["waivers"] += 1
+        self._waived[host.process] = peer
         host.deliver(PeerWaived(peer, ledger.term))
+
+    def connected(self, host, node):
+        if self._waived.get(host.process) == node:
+            del self._waived[host.process]
+
+    def persisted(self, host, entry):
+        if host.process in self._waived:
+            self._stored_alone.add((entry.key, entry.stamp))
 
     def is_outdated(self, host, peer):
         """As mdcluster.members.survivor finds it on the members."""
@@ -134,5 +145,5 @@ class Witnesses:
         return any(entry.stamp > ledger.stamp(entry.key) for entry in found)
 
     def stored_by_survivor(self, entry):
-        durable = self.world.check.durable
-        return any(durable.get((node, entry.key), ZERO) >= entry.stamp for node in self.marks)
+        """One copy commits an entry only if it was stored while the waiver was in force."""
+        return (entry.key, entry.stamp) in self._stored_alone

@@ -23,6 +23,7 @@ from mdcluster.core.model import (
     Change,
     CreateArray,
     DeviceId,
+    Entry,
     EraseDevice,
     FailMember,
     HandOver,
@@ -44,7 +45,9 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.reasons import Code, reason_of
+from mdcluster.core.rules.geometry import NEAR
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
+from tests.sim.layout import layout_of, size_blocks
 from tests.sim.mdmodel import MdArray, Write
 
 if TYPE_CHECKING:
@@ -56,6 +59,8 @@ INSIST_US = 1_500_000
 ARRAYS = 3
 BLOCKS_MIN = 6
 """Of an array, however small administrators make it."""
+RAID10_SHAPES = ((4, 2, 1), (4, 2, 2), (3, 2, 1), (5, 2, 2), (4, 3, 1), (2, 2, 2))
+"""Disks, copies, and blocks per chunk."""
 DRY_RUN = "dry-"
 DRY_RUNS = 0.5
 """How many administrators ask first what a change would do, where they do that."""
@@ -93,6 +98,7 @@ class Workload:
         self.dry_runs = False
         self.bitmap = True  # of new arrays
         self.shut: set[ArrayId] = set()  # no write of an application reaches them
+        self.ownerless: dict[ArrayId, set[str]] = {}  # proposals made before it lost its owner
         self.paused: set[ArrayId] = set()  # nothing is copied in them
 
     # --- applications --------------------------------------------------------------------
@@ -108,10 +114,7 @@ class Workload:
         if not host.md_up or host.frozen:
             return
         for array in host.md.arrays.values():
-            block = world.rng.randrange(array.shown)
-            # Preparing a stop takes the device away (docs/adr/0003), so nothing can read it.
-            if not (array.closing and array.uuid in host.shell.stopping.values()):
-                self._read(array, block)
+            self._read(array, world.rng.randrange(array.shown))
             self._write(host, array)
 
     def _write(self, host: Host, array: MdArray) -> None:
@@ -208,10 +211,35 @@ class Workload:
         elif effect.state == "refused":
             self.world.load["wishes_refused"] += 1
 
+    def committed(self, entry: Entry, before: Entry | None) -> None:
+        """Count commands and their circumstances. Without an owner, --readonly ends."""
+        state, load = entry.state, self.world.load
+        if isinstance(state, ArrayState) and state.exclusive and not state.active:
+            self.shut.discard(state.uuid)
+            self.ownerless[state.uuid] = set(self.wishes)
+        wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
+        if wish is None or (before is not None and before.recent == entry.recent):
+            return
+        verb = type(wish.change).__name__
+        load[f"did {verb}"] += 1
+        if isinstance(wish.change, StartArray):
+            load["did StartArray --run"] += wish.change.run
+            load["did StartArray --force"] += wish.force
+        if isinstance(state, ArrayState):
+            beside = {
+                "raid10": state.level == 10,
+                "exclusive": state.exclusive,
+                "split": state.snapshot,
+            }
+            for feature in filter(beside.get, beside):
+                load[f"did {verb}, {feature}"] += 1
+
     def _still_holds(self, wish: Wish, ends: Callable[[Change], bool]) -> bool:
         """Unless somebody has asked for the opposite since, or it may still be done."""
         assert isinstance(wish.change, SetReadonly | SetPaused)
         array, after = wish.change.array, False
+        if ends is _opens and wish.proposal in self.ownerless.get(array, ()):
+            return False
         for other in self.wishes.values():
             opposite = ends(other.change) and getattr(other.change, "array", "") == array
             if opposite and (after or not other.settled):
@@ -239,7 +267,15 @@ class Workload:
         self.paths[device] = path
         return NewMember(device, path, DATA_OFFSET_SECTORS, SIZE_SECTORS, role)
 
-    def create(self, disks: int, *, spares: int = 0, assume_clean: bool = False) -> ArrayId:
+    def create(
+        self,
+        disks: int,
+        *,
+        spares: int = 0,
+        assume_clean: bool = False,
+        raid10: tuple[int, int, int] | None = None,
+    ) -> ArrayId:
+        disks, copies, chunk_blocks = raid10 or (disks, 0, 0)
         number = len(self.arrays)
         uuid = ArrayId(f"array-{number}")
         members = []
@@ -253,11 +289,11 @@ class Workload:
         change = CreateArray(
             array=uuid,
             name=f"md{number}",
-            level=1,
-            layout=0,
-            chunk_sectors=0,
+            level=10 if raid10 else 1,
+            layout=NEAR | copies if raid10 else 0,
+            chunk_sectors=chunk_blocks * BLOCK_SECTORS,
             raid_disks=disks,
-            size_sectors=self.size_blocks * BLOCK_SECTORS,
+            size_sectors=0,
             bitmap_chunk_sectors=self.world.quirks.chunk_blocks * BLOCK_SECTORS,
             members=tuple(members),
             assume_clean=assume_clean,
@@ -265,14 +301,18 @@ class Workload:
             bitmap=self.bitmap,
         )
         self.arrays.append(uuid)
-        self.wish(change)
+        size_sectors = layout_of(change).component_sectors(self.size_blocks)
+        self.wish(replace(change, size_sectors=size_sectors))
         return uuid
 
     def create_another(self) -> None:
         """A new array has most to copy, and most to lose if that is disturbed."""
         if len(self.arrays) < ARRAYS:
             self.world.load["admin_create"] += 1
-            self.create(self.world.rng.choice((2, 3)))
+            rng = self.world.rng
+            self.create(
+                rng.choice((2, 3)), raid10=rng.choice((None, None, rng.choice(RAID10_SHAPES)))
+            )
 
     def array(self) -> ArrayState | None:
         """Any array that has been applied somewhere."""
@@ -320,7 +360,7 @@ class Workload:
     def add_member(self) -> None:
         """A disk no array uses, or a fresh one."""
         state = self.array()
-        if state is None or len(state.members) >= 6:
+        if state is None or len(state.members) >= max(6, state.raid_disks + 3):
             return
         prefix = f"/disk/{self.arrays.index(state.uuid)}-"
         free = [
@@ -437,7 +477,7 @@ class Workload:
         disks = self.plain_disks(uuid)
         if not disks or not all(disk.given_back for disk in disks):
             return
-        block = self.world.rng.randrange(_array_of(disks[0]).size_sectors // BLOCK_SECTORS)
+        block = self.world.rng.randrange(size_blocks(_array_of(disks[0])))
         self.last_value += 1
         for disk in disks:
             disk.data[block] = self.last_value
@@ -517,7 +557,7 @@ class Workload:
         if state is not None:
             self.world.load["admin_size"] += 1
             blocks = self.world.rng.randint(BLOCKS_MIN, BLOCKS)
-            self.wish(SetSize(state.uuid, blocks * BLOCK_SECTORS))
+            self.wish(SetSize(state.uuid, layout_of(state).component_sectors(blocks)))
 
     def transfer(self, at: Host | None = None) -> None:
         """To anybody; asked for at a host, for one that is to happen at once."""

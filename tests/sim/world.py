@@ -26,9 +26,10 @@ from mdcluster.core.effects import (
     WriteSuperblocks,
     ZeroSlot,
 )
-from mdcluster.core.events import Event, Line, Received
+from mdcluster.core.events import Event, Line, PeerUp, Received
 from mdcluster.core.model import ArrayState, DeviceId, Life
 from mdcluster.core.timing import Timing
+from tests.sim.assembling import Assembler
 from tests.sim.checkers import Checkers
 from tests.sim.disks import Disk
 from tests.sim.hosts import Core, Host
@@ -131,6 +132,8 @@ class World:
         self.check = Checkers(self)
         self.workload = Workload(self)
         self.witnesses = Witnesses(self)
+        self.assembler = Assembler(self)
+        self.trouble = False  # faults and administrators are at work
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
         self._codes: dict[type, int] = {}
@@ -223,6 +226,8 @@ class World:
         kind: type = type(event)
         if kind is Received:
             kind = type(event.message)  # type: ignore[union-attr]
+        elif kind is PeerUp:
+            self.witnesses.connected(host, event.life.node)
         mixed = self._code(kind) + host.index * 7919 + self.now_us
         self.trace = (self.trace * 1_000_003 ^ mixed) & TRACE_MASK
         if self.words is not None:

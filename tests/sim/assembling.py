@@ -1,0 +1,121 @@
+"""Administrators who start an array with --run or --force, and disks that are rolled back."""
+
+from copy import deepcopy
+from dataclasses import replace
+
+from mdcluster.core.model import ZERO, MemberState, StartArray, StopArray
+from tests.sim.disks import EVERY_HOST
+from tests.sim.layout import layout_of
+
+WAIT_US = 200_000
+TRIES = 15
+
+
+class Assembler:
+    def __init__(self, world):
+        self.world = world
+        self._newer = {}  # by path: the real contents of a disk that was rolled back
+
+    def start_degraded(self):
+        """Stop the array, and start it with --run while a member is missing or not listed."""
+        if state := self.world.workload.array():
+            self._after_stop(state, self._start_without_member)
+
+    def start_old_copy(self):
+        """Stop the array, roll a member back, and start it with --force, --run or neither."""
+        state, world = self.world.workload.array(), self.world
+        if state is not None and (disk := world.disk_of(world.rng.choice(state.in_sync).device)):
+            old = deepcopy(disk)
+            world.after_us(WAIT_US, self._after_stop, state, lambda s: self._roll_back(s, old))
+
+    def _after_stop(self, state, then):
+        self.world.workload.wish(StopArray(state.uuid))
+        self._wait(state.uuid, then, TRIES)
+
+    def _wait(self, uuid, then, tries):
+        state = self.world.array(uuid)
+        if state.released or not tries or not self.world.trouble:
+            return
+        if state.active:
+            self.world.after_us(WAIT_US, self._wait, uuid, then, tries - 1)
+        else:
+            then(state)
+
+    def _start(self, state, **options):
+        change = StartArray(state.uuid, **options)
+        if state.exclusive:
+            hosts = [host for host in self.world.hosts if not host.spectator]
+            change = replace(change, node=self.world.rng.choice(hosts or self.world.hosts).node)
+        self.world.workload.wish(change, force=change.force)
+
+    def _start_without_member(self, state):
+        rng = self.world.rng
+        device = rng.choice(state.writable).device
+        disk, listed = self.world.disk_of(device), rng.random() < 0.5
+        if listed and disk is not None:
+            disk.bad_reads.add(EVERY_HOST)
+            disk.bad_writes.add(EVERY_HOST)
+            self.world.after_us(rng.randrange(100_000, 2_000_000), disk.mend)
+        self._start(state, run=True, force=rng.random() < 0.3, omit=() if listed else (device,))
+
+    def _roll_back(self, state, old):
+        disk, rng = self.world.disks[old.path], self.world.rng
+        member = state.member(old.device)
+        in_sync = member in state.in_sync and disk.device == old.device and not old.plain
+        if in_sync and not self._newer and self._is_recognisable(state, old):
+            self.world.say(None, disk.path, "is rolled back")
+            self.world.load["members rolled back"] += 1
+            self._newer[disk.path] = state.uuid, deepcopy(disk), set(self.world.workload.wishes)
+            _overwrite(disk, old)
+            disk.rolled_back = True
+        self._start(state, force=rng.random() < 0.8, run=rng.random() < 0.3)
+
+    def _is_recognisable(self, state, old):
+        """Nothing uses the array, and every voter knows that members show a newer commit."""
+        world = self.world
+        hosts = [host for host in world.hosts if host.boots and not host.spectator]
+        return (
+            all(wish.settled for wish in world.workload.wishes.values())
+            and world.check.newest_seen[state.uuid].state == state
+            and not any(host.md_up and state.uuid in host.md.arrays for host in world.hosts)
+            and all(host.store.projected.get(state.uuid, ZERO) > old.newest for host in hosts)
+        )
+
+    def committed(self, entry):
+        """An old copy is used only by --force, and only if no other member has that data."""
+        for path, (uuid, newer, earlier) in list(self._newer.items()):
+            disk = self.world.disks[path]
+            if uuid != entry.key:
+                continue
+            member = entry.state.member(newer.device)
+            if disk.device != newer.device or (member and member.state is MemberState.RECOVERING):
+                disk.rolled_back = False  # from now on it is checked like any other member
+                del self._newer[path]
+            elif member in entry.state.in_sync and entry.state.running:
+                self._check_forced(entry, member, earlier)
+                disk.rolled_back = False
+                del self._newer[path]
+
+    def _check_forced(self, entry, member, earlier):
+        world, state = self.world, entry.state
+        wishes = [world.workload.wishes.get(one) for one in entry.recent if one not in earlier]
+        forced = any(w and w.force and isinstance(w.change, StartArray) for w in wishes)
+        others = {m.role for m in state.in_sync if m is not member}
+        if not forced or all(others & {*roles} for roles in layout_of(state).groups):
+            world.check.fail(f"(5) {state.name} starts with an old copy of {member.device}")
+        world.load["forced starts from an old copy"] += 1
+        world.check.rolled_back(state, member.role)
+
+    def heal(self):
+        """An old copy that the array still waits for is exchanged for the real disk."""
+        for path, (uuid, newer, _) in list(self._newer.items()):
+            disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
+            if state.member(newer.device) in state.in_sync and not state.running:
+                _overwrite(disk, newer)
+                disk.rolled_back = False
+                del self._newer[path]
+
+
+def _overwrite(disk, image):
+    disk.superblock, disk.rings, disk.torn = image.superblock, image.rings, image.torn
+    disk.data, disk.bits = image.data, image.bits

@@ -1,0 +1,56 @@
+"""What administrators do, by name. Every seed draws from all of it."""
+
+from operator import attrgetter
+
+from tests.sim import exclusive, retiming
+
+
+def _call(path):
+    return lambda run: attrgetter(path)(run)()
+
+
+_OF_WORKLOAD = (
+    "fail_member",
+    "remove_member",
+    "re_add_member",
+    "add_member",
+    "replace_member",
+    "replace_soon",
+    "come_back",
+    "erase",
+    "stop_or_start",
+    "stop_or_start_on_node",
+    "look",
+    "be_still",
+    "raid_disks",
+    "size",
+    "toggle_bitmap",
+    "transfer",
+    "admit_again",
+    "create_another",
+    "release_or_adopt",
+)
+VERBS = {
+    **{name: _call(f"world.workload.{name}") for name in _OF_WORKLOAD},
+    "start_degraded": _call("world.assembler.start_degraded"),
+    "start_old_copy": _call("world.assembler.start_old_copy"),
+    "split": _call("world.check.snapshots.split_or_rejoin"),
+    "exclusive": lambda run: exclusive.administer(run.world),
+    "timings": retiming.edit_files,
+    "reload": _call("reload_some"),
+    "roles": _call("change_roles"),
+}
+CHANGE_VOTERS = ("reload", "roles")
+"""Not beside lost state directories: of fewer voters, one may be a majority."""
+_RARE = {"roles": 0.25, "timings": 0.4, "reload": 0.7}
+"""These keep a cluster from doing much else."""
+_SEQUENCES = ("split", "exclusive", "replace_soon")
+"""These take several commands to get anywhere."""
+
+
+def draw_verbs(rng):
+    """Some or all verbs, and up to three that come up often, so that they meet each other."""
+    share = rng.choice((0.1, 0.25, 0.5, 1.0))
+    verbs = [name for name in VERBS if rng.random() < share * _RARE.get(name, 1)]
+    frequent = rng.sample((*VERBS, *_SEQUENCES * 3), rng.randrange(4))
+    return (*verbs, *frequent * (1 + len(verbs) // 3))
