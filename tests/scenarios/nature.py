@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from mdcluster.core import model as m
 from mdcluster.core.events import (
+    ArrayAdopted,
     FenceAcked,
     Fenced,
     MemberFailed,
@@ -251,6 +252,11 @@ class Nature:
     def do_preempted(self, name: str, disk: str) -> None:
         """preempted c d1: host c finds that a reservation locks it out."""
         self._live(name).event(Preempted(disk))
+
+    def do_adopted_elsewhere(self, name, array, device):
+        """adopted-elsewhere b r0 d2: host b finds another cluster's header on d2."""
+        why = f"{device} belongs to another cluster"
+        self._live(name).event(ArrayAdopted(m.ArrayId(array), why))
 
     def do_continue_without(self, at, name):
         """continue-without a b: node a is forced to go on alone, whatever the members show."""

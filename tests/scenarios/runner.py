@@ -306,8 +306,9 @@ class Runner(Nature, Changes):
         return self._host(name).gate_open
 
     def is_saw(self, *text: str) -> bool:
-        """saw b: Activate r0 (or a > c: Release r0): since the block began."""
-        return any(x.startswith(" ".join(text)) for x in self.log[self.block_from :])
+        """saw b: Activate r0 (or a > c: Release r0, or Release r0): since the block began."""
+        wanted, lines = " ".join(text), self.log[self.block_from :]
+        return any(x.startswith(wanted) or x.partition(": ")[2].startswith(wanted) for x in lines)
 
     def is_done(self, proposal: str) -> bool:
         return any(f": Answer {proposal} done" in x for x in self.log)

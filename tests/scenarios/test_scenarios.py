@@ -24,9 +24,9 @@ def test_every_run_is_the_same() -> None:
     assert [Runner(p).run() for p in paths] == [Runner(p).run() for p in paths]
 
 
-@pytest.mark.parametrize("path", SCENARIOS, ids=lambda p: p.stem)
+@pytest.mark.parametrize("path", sorted(HERE.rglob("*.txt")), ids=lambda p: p.stem)
 def test_is_listed(path: Path) -> None:
-    assert f"`{path.name}`" in (HERE / "README.md").read_text(encoding="utf-8")
+    assert f"`{path.relative_to(HERE)}`" in (HERE / "README.md").read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize(
@@ -37,6 +37,7 @@ def test_is_listed(path: Path) -> None:
         ("----\na: Fence b\n", "output is expected of no command"),
         ("nodes a\nwatch Nonsense\n", "no effect or message"),
         ("nodes a\nexpect writer a\n", "does not hold"),
+        ("watch OpenGate\ncluster a b c\nexpect not saw OpenGate\n", "does not hold"),
         ("nodes a\nkill a\n", "does not run"),
     ],
 )
