@@ -9,7 +9,7 @@ from tests.scenarios.hosts import Host
 from tests.scenarios.words import MIB
 
 SIZE_SECTORS = 64 * MIB
-CREATE_WORDS = ("clean", "small")
+CREATE_WORDS = ("clean", "small", "raid10")
 
 
 class Changes:
@@ -28,9 +28,9 @@ class Changes:
         return m.CreateArray(
             array=m.ArrayId(array),
             name=array,
-            level=1,
-            layout=0,
-            chunk_sectors=0,
+            level=10 if "raid10" in devices else 1,
+            layout=0x102 if "raid10" in devices else 0,
+            chunk_sectors=MIB if "raid10" in devices else 0,
             raid_disks=len(members),
             size_sectors=SIZE_SECTORS // 2 if "small" in devices else SIZE_SECTORS,
             bitmap_chunk_sectors=MIB,

@@ -85,6 +85,7 @@ from mdcluster.core.rules.geometry import (
     awaits_re_add,
     data_sets,
     redundant,
+    shares_last_copy,
     survives_without,
     vacant_roles,
 )
@@ -192,6 +193,8 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
     if context.force and not state.running:
         # An old copy may be taken. It lacks bits, and data that recovering members already have.
         started = _without_bits(_restart_recoveries(started))
+        if shares_last_copy(started):
+            started = _resync_all(started)
     return _with_runners(started, context.runners)
 
 

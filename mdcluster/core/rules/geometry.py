@@ -121,6 +121,16 @@ def redundant(state: ArrayState) -> bool:
     )
 
 
+def shares_last_copy(state: ArrayState) -> bool:
+    """Whether a member has the last copy of some data, and mirrors other data.
+
+    That takes a degraded raid10 whose disks are not a multiple of its copies.
+    """
+    held = frozenset(m.role for m in state.in_sync)
+    sets = [held & roles for roles in data_sets(state.level, state.layout, state.raid_disks)]
+    return any(last < other for last in sets if len(last) == 1 for other in sets)
+
+
 def vacant_roles(state: ArrayState) -> tuple[int, ...]:
     """Roles that no member holds, in sync or recovering; lowest first."""
     held = {m.role for m in state.members}
