@@ -3,18 +3,19 @@
 from copy import deepcopy
 from dataclasses import replace
 
-from mdcluster.core.model import ZERO, MemberState, StartArray, StopArray
+from mdcluster.core.model import ZERO, FailMember, MarkMembers, MemberState, StartArray, StopArray
 from tests.sim.disks import EVERY_HOST
 from tests.sim.layout import layout_of
 
 WAIT_US = 200_000
-TRIES = 15
+TRIES = 8
 
 
 class Assembler:
     def __init__(self, world):
         self.world = world
         self._newer = {}  # by path: the real contents of a disk that was rolled back
+        self._forced = []  # old copies that a commit took into use, each with that commit
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -26,20 +27,21 @@ class Assembler:
         state, world = self.world.workload.array(), self.world
         if state is not None and (disk := world.disk_of(world.rng.choice(state.in_sync).device)):
             old = deepcopy(disk)
+            for delay_us in (1, WAIT_US // 2):  # as the periodic refresh does
+                world.after_us(delay_us, world.workload.wish, MarkMembers(state.uuid))
             world.after_us(WAIT_US, self._after_stop, state, lambda s: self._roll_back(s, old))
 
-    def _after_stop(self, state, then):
-        self.world.workload.wish(StopArray(state.uuid))
-        self._wait(state.uuid, then, TRIES)
-
-    def _wait(self, uuid, then, tries):
-        state = self.world.array(uuid)
-        if state.released or not tries or not self.world.trouble:
+    def _after_stop(self, state, then, tries=TRIES, proposal=None):
+        """A stop that is refused because the array is open is tried again."""
+        world, state = self.world, self.world.array(state.uuid)
+        if state.released or not tries or not world.trouble:
             return
-        if state.active:
-            self.world.after_us(WAIT_US, self._wait, uuid, then, tries - 1)
-        else:
+        if not state.active:
             then(state)
+            return
+        if proposal is None or world.workload.wishes[proposal].settled:
+            proposal = world.workload.wish(StopArray(state.uuid))
+        world.after_us(WAIT_US, self._after_stop, state, then, tries - 1, proposal)
 
     def _start(self, state, **options):
         change = StartArray(state.uuid, **options)
@@ -75,7 +77,9 @@ class Assembler:
         world = self.world
         hosts = [host for host in world.hosts if host.boots and not host.spectator]
         return (
-            all(wish.settled for wish in world.workload.wishes.values())
+            all(
+                w.settled or isinstance(w.change, StopArray) for w in world.workload.wishes.values()
+            )
             and world.check.newest_seen[state.uuid].state == state
             and not any(host.md_up and state.uuid in host.md.arrays for host in world.hosts)
             and all(host.store.projected.get(state.uuid, ZERO) > old.newest for host in hosts)
@@ -93,6 +97,7 @@ class Assembler:
                 del self._newer[path]
             elif member in entry.state.in_sync and entry.state.running:
                 self._check_forced(entry, member, earlier)
+                self._forced.append((disk, member.device, entry))
                 disk.rolled_back = False
                 del self._newer[path]
 
@@ -108,6 +113,8 @@ class Assembler:
 
     def heal(self):
         """An old copy that the array still waits for is exchanged for the real disk."""
+        if all(wish.settled for wish in self.world.workload.wishes.values()):
+            self._repeat_interrupted_starts()
         for path, (uuid, newer, _) in list(self._newer.items()):
             disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
             if state.member(newer.device) in state.in_sync and not state.running:
@@ -115,7 +122,27 @@ class Assembler:
                 disk.rolled_back = False
                 del self._newer[path]
 
+    def _repeat_interrupted_starts(self):
+        """--force ends with its writer: if that wrote no superblock, the command is given again."""
+        for disk, device, entry in self._forced:
+            state = self.world.array(entry.key)
+            unwritten = disk.device == device and disk.newest < entry.stamp
+            if unwritten and state.active and state.member(device) in state.in_sync:
+                self.world.load["forced starts repeated"] += 1
+                if state.running:
+                    self.world.workload.wish(StopArray(state.uuid))
+                else:
+                    self._start(state, force=True)
+
 
 def _overwrite(disk, image):
     disk.superblock, disk.rings, disk.torn = image.superblock, image.rings, image.torn
     disk.data, disk.bits = image.data, image.bits
+
+
+def old_copy_in_degraded_raid10(run):
+    """Of three disks one has failed, so the old copy is needed although it mirrors the third."""
+    world = run.world
+    state = world.workload.array()
+    world.workload.wish(FailMember(state.uuid, state.in_sync[1].device, "told to"))
+    world.after_us(500_000, world.assembler.start_old_copy)

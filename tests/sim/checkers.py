@@ -96,8 +96,11 @@ class Checkers:
 
     def _has_vote(self, host: Host) -> bool:
         """By commit, whatever clusterips says by now."""
-        cluster = self.newest_cluster()
-        return cluster is not None and cluster.voter(host.node) is not None
+        cluster, latest = self.newest_cluster(), self.newest_seen.get(CLUSTER_KEY)
+        if cluster is not None and cluster.voter(host.node) is not None:
+            return True
+        # The gate opens at the commit, before anybody is told of it.
+        return bool(latest and latest.state.voter(host.node)) and self._committed(latest)
 
     def gated_write(self, host: Host) -> None:
         self._one_gate(host)

@@ -55,12 +55,14 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from tests.sim import (
     array_scenes,
+    assembling,
     exclusive,
     hiccups,
     hosts,
     readding,
     retiming,
     scenes,
+    shell,
     spectating,
     splitting,
 )
@@ -606,6 +608,11 @@ PLANTED: dict[str, Planted] = {
         scenes.mix_of(scenes.stopped_behind_its_back, **KERNEL),
         "(6)",
     ),
+    "old_copy_is_taken_without_resync": Planted(
+        ((arrays, "shares_last_copy", lambda _: False),),
+        scenes.mix_of(assembling.old_copy_in_degraded_raid10, raid10=(3, 2, 1), bitmap=False),
+        "no bit set",
+    ),
     "replacement_lacks_the_bits_of_a_stopped_node": Planted(
         ((Pass, "_hands_on_bits", False),),
         scenes.mix_of(splitting.replaced_while_stopped, assume_clean=True),
@@ -627,7 +634,10 @@ PLANTED: dict[str, Planted] = {
         "(9)",
     ),
     "old_copy_is_re_added": Planted(
-        ((Preparing, "_old_copy", lambda self, track, change, round_: ""),),
+        (
+            (Preparing, "_old_copy", lambda self, track, change, round_: ""),
+            (shell, "_is_old_copy", lambda disk, effect: False),
+        ),
         scenes.mix_of(scenes.old_copy_comes_back),
         "(3)",
     ),

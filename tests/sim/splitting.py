@@ -27,13 +27,18 @@ class Snapshots:
         self._frozen = {}  # by array: the data when it became ready
         self._ending = set()  # a rejoin writes metadata before its commit
 
-    def split_or_rejoin(self):
+    def _follow_up(self, uuid):
+        if self.world.trouble and self.world.array(uuid).snapshot is not None:
+            self.split_or_rejoin(self.world.array(uuid))
+
+    def split_or_rejoin(self, state=None):
         """In a third of the cases the writer dies at some step of it."""
         world, rng, workload = self.world, self.world.rng, self.world.workload
-        if (state := workload.array()) is None:
+        if (state := state or workload.array()) is None:
             return
         if (snapshot := state.snapshot) is None:
             self.split(state, rng.choice(state.in_sync).device)
+            world.after_us(rng.randrange(300_000, 3_000_000), self._follow_up, state.uuid)
         elif rng.random() < 0.4:
             node = rng.choice(snapshot.readers or [host.node for host in world.hosts])
             workload.wish(SetSnapshotReader(state.uuid, snapshot.uuid, node, not snapshot.readers))
@@ -41,7 +46,7 @@ class Snapshots:
             self._ending.add(snapshot.uuid)
             path = workload.paths.get(snapshot.device, "")
             rejoin = ReAddMember(state.uuid, snapshot.device, path, snapshot=snapshot.uuid)
-            workload.wish(rng.choice([rejoin] * 9 + [ForgetSnapshot(state.uuid, snapshot.uuid)]))
+            workload.wish(rng.choice([rejoin] * 3 + [ForgetSnapshot(state.uuid, snapshot.uuid)]))
         writers = [host for host in world.hosts if host.up and host.gate_open()]
         if writers and rng.random() < 1 / 3:
             world.after_us(int(10 ** rng.uniform(3, 5.6)), self._kill, writers[0])

@@ -44,7 +44,7 @@ CHANGE_VOTERS = ("reload", "roles")
 """Not beside lost state directories: of fewer voters, one may be a majority."""
 _RARE = {"roles": 0.25, "timings": 0.4, "reload": 0.7}
 """These keep a cluster from doing much else."""
-_SEQUENCES = ("split", "exclusive", "replace_soon")
+_SEQUENCES = ("split", "exclusive", "replace_soon", "release_or_adopt", "start_old_copy")
 """These take several commands to get anywhere."""
 
 
@@ -52,5 +52,5 @@ def draw_verbs(rng):
     """Some or all verbs, and up to three that come up often, so that they meet each other."""
     share = rng.choice((0.1, 0.25, 0.5, 1.0))
     verbs = [name for name in VERBS if rng.random() < share * _RARE.get(name, 1)]
-    frequent = rng.sample((*VERBS, *_SEQUENCES * 3), rng.randrange(4))
+    frequent = rng.sample((*VERBS, *_SEQUENCES * 2), rng.randrange(4))
     return (*verbs, *frequent * (1 + len(verbs) // 3))

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from mdcluster.core.effects import Answer
 from mdcluster.core.events import Asked, FenceAcked, Wondered
 from mdcluster.core.model import (
+    ZERO,
     AddMember,
     AdoptArray,
     ArrayId,
@@ -446,11 +447,15 @@ class Workload:
         if uuid is not None and self.world.check.is_released(uuid):
             self.adopt(uuid)
         elif uuid is not None and self.world.array(uuid) is not None:
-            self.release(uuid)
+            self.world.rng.choice((self.release, self.release_and_adopt))(uuid)
 
     def release(self, uuid: ArrayId) -> None:
         self.world.load["admin_release"] += 1
         self.wish(ReleaseArray(uuid), force=self.world.rng.random() < 0.3)
+
+    def release_and_adopt(self, uuid: ArrayId) -> None:
+        self.release(uuid)
+        self.world.after_us(self.world.rng.randrange(300_000, 2_000_000), self.adopt, uuid)
 
     def plain_disks(self, uuid: ArrayId) -> list[Disk]:
         """What stock md assembles of this array: members that have not failed, of one age."""
@@ -495,9 +500,8 @@ class Workload:
             disk.given_back = False
         old, here = _array_of(disks[0]), {disk.device: disk for disk in disks}
         members = tuple(m for m in old.members if m.device in here)
-        state = replace(
-            old, members=members, active=True, released=False, last_serial=0, updated_s=0
-        )
+        state = replace(old, members=members, active=True, last_serial=0, updated_s=0)
+        state = replace(state, released=False, released_at=ZERO)
         paths = tuple(here[m.device].path for m in members)
         self.world.load["admin_adopt"] += 1
         events = max(disk.events for disk in disks)
