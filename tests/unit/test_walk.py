@@ -12,7 +12,7 @@ import pytest
 from mdcluster.control.arrays import ArrayDetail, MemberInfo, MemberWord, SnapshotInfo
 from mdcluster.control.verbs import ARGS, ChangeArgs, Verb
 from tests.cluster.harness import Cluster
-from tests.walk import model, quota
+from tests.walk import disasters, model, quota
 from tests.walk.arrays import MIB, Array
 from tests.walk.checks import unequal_chunks
 from tests.walk.moves import EXCLUDED, View, comeback, moves
@@ -60,7 +60,7 @@ def test_every_change_is_a_move_or_excluded_with_a_reason(array):
     for move in offered:
         ARGS[move.verb](proposal="id", **move.args)
     changes = {verb for verb, args in ARGS.items() if issubclass(args, ChangeArgs)}
-    assert changes - {move.verb for move in offered} == set(EXCLUDED)
+    assert changes - {move.verb for move in offered} - disasters.VERBS == set(EXCLUDED)
     assert all(EXCLUDED.values())
 
 

@@ -1,7 +1,8 @@
 """The commands that the walk chooses from: mostly what makes sense now, sometimes anything.
 
-Each function yields the moves for some verbs. A verb that changes something must have one, or a
-reason in `EXCLUDED`. No move may ask for a loss of data, for the model excuses none.
+Each function yields the moves for some verbs. A verb that changes something must have one, a place
+in `disasters.py`, or a reason in `EXCLUDED`. No move may ask for a loss of data, for the model
+excuses none.
 """
 
 from typing import NamedTuple

@@ -54,6 +54,10 @@ def settle(walk, rng):
     walk.report.count("settles")
 
 
+def heal_arrays(walk, rng):
+    until(walk, "the arrays are whole", lambda: _rested(walk, rng, heal=True))
+
+
 def _nodes_mended(walk):
     """Take the actions that docs/TROUBLESHOOTING.md lists; True if none is needed."""
     waits, nodes = walk.admin.waits(), walk.nodes

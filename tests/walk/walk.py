@@ -7,13 +7,13 @@ from contextlib import ExitStack
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.verbs import HistoryArgs, NoArgs, Verb
 from mdcluster.core.reasons import Code
-from tests.walk import faults
+from tests.walk import disasters, faults
 from tests.walk.admin import DONE, Admin
 from tests.walk.arrays import Array
 from tests.walk.checks import check_anytime
 from tests.walk.clients import Clients
 from tests.walk.moves import DESTRUCTIVE, HANDOVERS, View, comeback, moves
-from tests.walk.nodes import LIMIT_S, Nodes
+from tests.walk.nodes import LIMIT_S, TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
 
 COMMAND_S = 2.0
@@ -84,7 +84,19 @@ class Walk(ExitStack):
             self._step(self._rng(self._epochs, number), rare)
             self.check_running()
         settle(self, rng)
+        if self.nodes.topology == TOPOLOGIES["pair"]:
+            self._disasters(self._rng(self._epochs, "disasters"))
         self.check_running()
+
+    def _disasters(self, rng):
+        """Each at the first chance, and sometimes after that."""
+        for disaster, count in (
+            (disasters.fork_and_resolve, f"{Verb.RESOLVE_FORK} done"),
+            (disasters.forced_start, "forced starts"),
+        ):
+            if rng.random() < 0.3 or not self.report.counts[count]:
+                disaster(self, rng)
+                settle(self, rng)
 
     def _step(self, rng, rare):
         array = rng.choice(self.arrays)
