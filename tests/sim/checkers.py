@@ -32,6 +32,7 @@ from mdcluster.core.model import (
     RemoveMember,
     Stamp,
 )
+from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 from tests.sim.layout import layout_of, size_blocks
@@ -318,10 +319,21 @@ class Checkers:
         self.world.assembler.committed(entry)
         self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
+        self._no_fork(entry)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
         if isinstance(entry.state, ClusterState) and entry.state != last:
             self.cluster_history.append(entry.state)
+
+    def _no_fork(self, entry: Entry) -> None:
+        """There is one history here, so no stale or rolled-back member may be called forked."""
+        for disk in self.world.disks.values():
+            record = disk.superblock
+            if record is None or record.key != entry.key or disk.plain:
+                continue
+            member = record.state.member(disk.device)
+            if member is not None and member.role >= 0 and is_forked(record, entry):
+                self.fail(f"(2) {disk.path} at {record.stamp} counts as a fork of {entry.stamp}")
 
     def _committed(self, entry: Entry) -> bool:
         """A majority of a recent voter set has it on stable storage."""
