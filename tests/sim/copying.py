@@ -56,7 +56,7 @@ class Copying:
         """Answered when nothing is copied any more: the present block, and steps not begun."""
         array = self.md(effect.array)
         if array is not None and array.sync is not None:
-            array.sync.stopping = True
+            array.sync.stopping = array.sync.voided = True
             if array.jammed and (last := array.last_copies()):
                 array.free_hold(last)  # nobody else would: it stays in use
             if array.sync.copying or array.jammed:
@@ -70,7 +70,7 @@ class Copying:
     def limit_sync(self, effect: LimitSync) -> None:
         array = self.md(effect.array)
         sync = array.sync if array is not None else None
-        if sync is not None and sync.stopping:
+        if sync is not None and sync.voided:
             self._unanswered(effect)
             return
         if array is None or sync is None or sync.serial != effect.serial:
@@ -138,7 +138,7 @@ class Copying:
         again = (effect, array, sync, blocks, count)
         if sync.stopping:
             sync.copying = False
-            if self.world.rng.random() < 0.5:
+            if sync.voided and self.world.rng.random() < 0.5:
                 self._unanswered(effect)
             else:
                 self._reached(effect, sync.position, *count, SIZE_SECTORS, "stopped")

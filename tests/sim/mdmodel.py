@@ -77,6 +77,7 @@ class Sync:
     copying: bool = False  # a step is under way, of md if it copies without asking
     mismatched: int = 0  # blocks found different in this step, on each member for itself
     stopping: bool = False
+    voided: bool = False  # by a StopSync, whose answer stands for those of unfinished steps
     frozen: bool = False  # before a member is failed
     has_thread: bool = True  # only md's sync thread can wait for a failed write
     interrupted: bool = False  # a member came or went: md goes no further

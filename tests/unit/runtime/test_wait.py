@@ -41,6 +41,7 @@ class Daemon:
             links=list,
             spectators=frozenset,
             snapshots=None,
+            forks=None,
         )
         self.handler = Handler(
             cast(Runtime, self),
