@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 
 from tests.sim import hiccups, witness_worlds
 from tests.sim.cores import node_core
+from tests.sim.load import LOAD_MIN
 from tests.sim.swarm import run_seed
 from tests.sim.witness_worlds import SHARE, witness_mix
 from tests.sim.words import Words
@@ -30,39 +31,6 @@ from tests.sim.words import Words
 SAMPLE = 8
 CHUNK = 10
 PROGRESS_SEEDS = 500
-
-LOAD_MIN = {
-    "elections": 2.0,
-    "commits": 12.0,
-    "deaths": 0.5,
-    "daemons died": 0.3,
-    "inherited": 0.3,
-    "fault_freeze": 0.1,
-    "fault_partition": 0.1,
-    "messages lost": 5.0,
-    "windows": 4.0,
-    "blocks_compared": 1.0,
-    "members replaced": 0.05,
-    "sizes_grown": 0.05,
-    "sizes_shrunk": 0.05,
-    "roles changed": 0.05,
-    "copies_cut_short": 0.2,
-    "stage_hand over": 0.1,
-    "stage_stop": 0.05,
-    "stage_kill": 0.05,
-    "stopped_in_order": 0.2,
-    "members failed": 0.2,
-    "voter sets": 1.1,
-    "writes_acked": 200.0,
-    "watchdog_resets": 0.05,
-    "fenced_by_time": 0.1,
-    "erased": 0.02,
-    "hiccups": 0.02,
-    "slow_fsyncs": 0.1,
-    "admin_on_node": 0.2,
-    "bitmaps_added": 0.05,
-}
-"""What a seed must see on average, or the run says nothing."""
 
 
 @dataclass(slots=True)
@@ -128,7 +96,7 @@ def too_low(load: Counter[str], seeds: int) -> list[str]:
     """Which kinds of load were missing."""
     wanted = witness_worlds.LOAD_MIN if load["witness worlds"] == seeds else LOAD_MIN
     return [
-        f"{name}: {load[name] / seeds:.2f} a seed, expected {least}"
+        f"{name}: {load[name] / seeds:.3f} a seed, expected {least}"
         for name, least in wanted.items()
         if load[name] < least * seeds
     ]
@@ -145,7 +113,7 @@ def report(results: list[Result], real_s: float) -> None:
     )
     for name, count in sorted(load.items()):
         if not name.startswith("seen_"):
-            print(f"  {name:32} {count:>10}")
+            print(f"  {name:36} {count:>10}")
     low = too_low(load, len(results))
     if low:
         print("VOID, the load was too low: " + "; ".join(low))

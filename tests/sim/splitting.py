@@ -28,8 +28,15 @@ class Snapshots:
         self._ending = set()  # a rejoin writes metadata before its commit
 
     def _follow_up(self, uuid):
-        if self.world.trouble and self.world.array(uuid).snapshot is not None:
-            self.split_or_rejoin(self.world.array(uuid))
+        """Backups end, and disks are replaced or the array is stopped while they last."""
+        world, workload = self.world, self.world.workload
+        if not world.trouble or (state := world.array(uuid)).snapshot is None:
+            return
+        if world.rng.random() < 0.5:
+            self.split_or_rejoin(state)
+        else:
+            world.rng.choice((workload.replace_soon, workload.stop_or_start))()
+        world.after_us(world.rng.randrange(300_000, 2_000_000), self._follow_up, uuid)
 
     def split_or_rejoin(self, state=None):
         """In a third of the cases the writer dies at some step of it."""
@@ -88,8 +95,11 @@ class Snapshots:
         earlier = [(b, value, None) for (a, b), value in world.check.acked.items() if a == array]
         self._acked.setdefault(array, earlier)
         if new.ready:
-            data = self._frozen[array] = list(world.disk_of(new.device).data)
-            self._check_cut(state, data[: state.size_sectors // BLOCK_SECTORS])
+            disk = world.disk_of(new.device)
+            data = self._frozen[array] = list(disk.data)
+            # mdcluster.runtime.snapshots refuses to assemble an old copy.
+            if disk.newest >= state.member(new.device).left_at:
+                self._check_cut(state, data[: state.size_sectors // BLOCK_SECTORS])
 
     def _check_cut(self, state, data):
         self.world.load["snapshots"] += 1

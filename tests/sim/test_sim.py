@@ -6,7 +6,9 @@ import os
 
 import pytest
 
+from mdcluster.core.rules.policy import POLICIES
 from tests.sim.cores import node_core
+from tests.sim.load import COMMANDS
 from tests.sim.planted import PLANTED, planted
 from tests.sim.run import one, traces_again
 from tests.sim.swarm import run_seed
@@ -23,6 +25,17 @@ def test_planted_bug_is_caught(name: str) -> None:
         seed = next(caught, None)
     assert seed is not None, f"{name} was not caught in {bug.seeds} seeds"
     assert run_seed(seed, node_core, bug.mix())[1] == ""
+
+
+AUTOMATIC = (
+    "JoinRunner LeaveRunner EndLife Checkpoint EndSync MarkMembers SettleSize SettleBitmap "
+    "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver"
+)
+"""Changes that the cluster proposes by itself, or never commits."""
+
+
+def test_every_command_has_a_floor():
+    assert {kind.__name__ for kind in POLICIES} - set(COMMANDS) == set(AUTOMATIC.split())
 
 
 def test_runs_repeat_in_another_process() -> None:
