@@ -4,6 +4,7 @@ import sys
 from collections.abc import Callable
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType
 
 MOVED = {
@@ -102,4 +103,12 @@ def install() -> None:
 
 def forward_to(module: str) -> Callable[[str], object]:
     """The `__getattr__` of a package that has taken the name of a module."""
-    return lambda name: getattr(import_module(module), name)
+    package = module.rpartition(".")[0]
+
+    def attribute(name: str) -> object:
+        # `from package import submodule` asks here first; forwarding that could import in a circle.
+        if name.isidentifier() and find_spec(f"{package}.{name}") is not None:
+            return import_module(f"{package}.{name}")
+        return getattr(import_module(module), name)
+
+    return attribute

@@ -3,6 +3,8 @@
 import asyncio
 import inspect
 import lzma
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, replace
 from importlib import import_module
@@ -137,3 +139,20 @@ def test_evaluation_without_the_newer_arguments_decides_as_the_writer_does():
     cluster.committed = replace(cluster.committed, state=unbound)
     assert old.unsettled(cluster, BindVoter("d", "node d")) == ""
     assert evaluate(old, cluster, BindVoter("d", "node d")).named("d").node == "node d"
+
+
+IMPORT_EACH_FIRST = """
+import importlib, os, pkgutil, sys, asyncio
+import mdcluster.core.model
+for package in sys.argv[1:]:
+    for found in pkgutil.iter_modules(importlib.import_module(package).__path__):
+        if not os.fork():
+            importlib.import_module(f"{package}.{found.name}")
+            os._exit(0)
+        assert os.wait()[1] == 0, found.name
+"""
+
+
+def test_any_module_of_a_forwarding_package_can_be_imported_first():
+    packages = [f"mdcluster.md.{name}" for name in ("kernel", "embedded", "nbd")]
+    subprocess.run([sys.executable, "-c", IMPORT_EACH_FIRST, *packages], check=True)
