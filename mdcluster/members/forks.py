@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from mdcluster.core.model import CLUSTER_KEY, ArrayState, DeviceId, Entry
+from mdcluster.core.ledger import gone_at
+from mdcluster.core.model import CLUSTER_KEY, ArrayState, ClusterState, DeviceId, Entry
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.errors import MdclusterError
@@ -105,7 +106,11 @@ class Forks:
             return None
         read = partial(read_forked_commit, seen.path, current)
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
-        return None if commit is None else ForkedMember(seen, seen.device, commit)
+        assert isinstance(cluster.state, ClusterState)
+        # An adoption starts a new history, with which commits up to the release do not compare.
+        if commit is None or commit.stamp <= gone_at(cluster.state, current.key):
+            return None
+        return ForkedMember(seen, seen.device, commit)
 
     async def refusal(self, seen: Look) -> str:
         """Why a fork forbids, or may forbid, using or overwriting the device; else ''."""

@@ -181,3 +181,24 @@ def test_what_cannot_be_adopted_says_why_and_changes_nothing(tmp_path: Path) -> 
         assert [Path(path).read_bytes() for path in array.paths] == before
         assert superblock(Path(array.paths[0])).events == plain.EVENTS
         assert sb.GUARD_BIT == 1 << 31
+
+
+def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
+    """Its last commit shows a failure that the adopted array has no record of."""
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        cluster.start_all()
+        kept, back, old = (str(cluster.image(f"d{n}", 24)) for n in range(3))
+        for words in (
+            ("-CR", "/dev/md/data", "-l1", "-n3", "--assume-clean", kept, back, old),
+            ("/dev/md/data", "--fail", back),
+            ("/dev/md/data", "--fail", old, "--remove", old),
+            ("/dev/md/data", "--re-add", back),
+        ):
+            done(mdcadm(cluster, "a", *words))
+        mdcadm(cluster, "a", "--wait", "data")
+        done(mdcadm(cluster, "a", "--grow", "data", "--raid-devices=2"))
+        done(mdcadm(cluster, "a", "--release", "data"))
+        done(mdcadm(cluster, "a", "--adopt", kept, back))
+        cluster.until_running("data", NAMES)
+        refusal = mdcadm(cluster, "a", "/dev/md/data", "--add", old).stderr
+        assert "is forked" not in refusal + mdcadm(cluster, "a", "--why").stdout
