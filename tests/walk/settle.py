@@ -110,10 +110,11 @@ def _to_run(view, node):
 def _to_heal(view, node):
     """Towards full redundancy and a bitmap."""
     detail, snapshot = view.detail, view.detail.snapshot
-    if snapshot and snapshot.readers:
-        return view.move(1, Verb.STOP, snapshot.readers[0], array=snapshot.name)
     if snapshot:
-        return view.move(1, Verb.REJOIN, node, array=snapshot.name)
+        if readers := [name for name in snapshot.readers if name in view.nodes.daemons]:
+            return view.move(1, Verb.STOP, readers[0], array=snapshot.name)
+        # A reader that has lost its state directory is listed by its old UUID, and cannot stop it.
+        return view.move(1, Verb.REJOIN, node, array=snapshot.name, force=bool(snapshot.readers))
     if view.faulty:
         return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
     if not view.whole and not (view.spares or view.members(MemberWord.RECOVERING)):
