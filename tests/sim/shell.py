@@ -569,9 +569,9 @@ class ArrayShell(Copying):
             self._note_hold(effect)
             self.done(effect, Held(effect.array, lo, hi, True, ""))
             return
-        held = array
 
         def drained() -> None:
+            held = self.md(effect.array) or array  # it may have restarted while this was late
             held.moving = False
             self.done(effect, Held(effect.array, lo, hi, held.clean, ""))
 
