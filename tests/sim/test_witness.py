@@ -13,6 +13,8 @@ from mdcluster.core.events import (
     WitnessAccessed,
 )
 from mdcluster.core.leader import keeper
+from mdcluster.core.leader.commits import Commits
+from mdcluster.core.ledger import is_quorum
 from mdcluster.core.model import FailMember
 from mdcluster.core.quorum import reconfigure
 from mdcluster.core.quorum.reconfigure import WitnessSetup
@@ -167,6 +169,15 @@ def host_leaves_while_it_is_lost(scene):
     scene.first.deliver(LinesChanged(scene.first.lines, scene.first.lines_digest))
 
 
+def peer_is_lost_as_it_gains_its_vote(scene):
+    with_witness(scene.run)
+    while not (witness := scene.first.core.ledger.cluster.witness) or not witness.votes:
+        yield 0.00005
+    scene.others[0].crash()
+    scene.others[0].lose_state()
+    yield 0
+
+
 def retired_behind_its_back(scene):
     absent = scene.others[0]
     scene.isolate(absent)
@@ -239,6 +250,11 @@ def _acks_present(field):
     return acknowledge
 
 
+def _needs_old_quorum(self, track, entry):
+    if is_quorum(self.deciders(track), track.acks, self._env.names):
+        self._committed(track, entry)
+
+
 def _two_steps(cluster, wanted):
     first = next_step(cluster, wanted)
     return next_step(replace(cluster, witness=first), wanted)
@@ -283,6 +299,11 @@ BUGS = {
     ),
     "voters_change_beyond_reach": Planted(
         ((WitnessSetup, "in_reach", lambda *_: True),), mix_of(host_leaves_while_it_is_lost), "(9)"
+    ),
+    "only_old_voters_commit_a_change": Planted(
+        ((Commits, "_try_commit", _needs_old_quorum),),
+        mix_of(peer_is_lost_as_it_gains_its_vote, setup=None, trouble_us=2 * SECOND_US),
+        "waiting for a quorum",
     ),
     "a_retired_witness_invites_campaigns": Planted(
         ((WitnessVoter, "_is_outvoted", lambda *_: False),),

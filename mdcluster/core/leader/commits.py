@@ -13,8 +13,8 @@ Rules of this file:
   a higher one be elected, and the proposer asks again;
 * a released array is never released to be used again: it is over when it is forgotten, by a
   commit of the cluster entry, and only then is its release done;
-* a change of the voter set counts the quorum of the old set, and waits until the entry
-  itself has been committed in this term;
+* a change of the voter set is committed by a quorum of the old set or of the new one, and waits
+  until the entry itself has been committed in this term;
 * superblocks are a projection: what fails there fails the member, not the commit;
 * everything sent is sent again with backoff until it is answered; nothing waits for
   spectators, or for a node that is not listed;
@@ -390,8 +390,13 @@ class Commits:
         self._try_commit(track, track.entry)
 
     def _try_commit(self, track: Track, entry: Entry) -> None:
-        """Once a quorum has stored it: by an answer, or because those who have not vote no more."""
-        if is_quorum(self.deciders(track), track.acks, self._env.names):
+        """Once a quorum has stored it: by an answer, or because those who have not vote no more.
+
+        The writer's lease already depends on the new voters. If only the old ones could commit,
+        losing one of them could block the cluster entry for as long as this writer lasts.
+        """
+        sets = self.deciders(track), self._ledger.cluster
+        if any(is_quorum(voters, track.acks, self._env.names) for voters in sets):
             self._committed(track, entry)
 
     def _committed(self, track: Track, entry: Entry) -> None:
