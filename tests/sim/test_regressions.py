@@ -5,7 +5,7 @@ import pytest
 from mdcluster.core.events import Prepared
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
-from mdcluster.core.model import FailMember, RemoveMember, StopArray
+from mdcluster.core.model import FailMember, ReleaseArray, RemoveMember, StopArray
 from tests.sim.checkers import Checkers
 from tests.sim.cores import node_core
 from tests.sim.disks import EVERY_HOST
@@ -16,6 +16,7 @@ from tests.sim.planted import Planted, planted
 from tests.sim.scenes import _both_ways, _others, _writer, mix_of
 from tests.sim.shell import ArrayShell
 from tests.sim.swarm import run_seed
+from tests.sim.workload import Workload
 from tests.sim.world import Quirks
 
 
@@ -107,6 +108,22 @@ def last_copy_and_spare_fail_in_recovery(run):
     fail()
 
 
+def release_answered_after_adoption(run):
+    """Two administrators wait for one release. The first adopts before the second has heard."""
+    world, load, answered = run.world, run.world.workload, run.world.workload.answered
+    uuid, writer = load.arrays[0], world.hosts[_writer(run)]
+    load.io_until_us = 0
+
+    def release():
+        _, second = (load.wish(ReleaseArray(uuid), at=writer) for _ in range(2))
+        load.answered = lambda host, effect: world.after_us(
+            1_400_000 * (effect.proposal == second), answered, host, effect
+        )
+
+    world.after_us(100_000, release)
+    world.after_us(300_000, load.adopt, uuid)
+
+
 def prepare_without_stopping(self, effect):
     self.done(effect, Prepared(effect.op, "", (), ()))
 
@@ -134,6 +151,11 @@ def always(value):
 
 
 REVERTED = {
+    "late_answer_gives_adopted_disks_back": Planted(
+        ((Workload, "_is_overtaken", lambda *_: False),),
+        mix_of(release_answered_after_adoption, assume_clean=True, trouble_us=SECOND_US),
+        "(3)",
+    ),
     "failover_is_forgotten_with_its_hosts": Planted(
         ((Checkers, "_failed_elsewhere", faulty_on_a_live_host),),
         mix_of(isolated_reader),

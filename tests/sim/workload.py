@@ -40,6 +40,7 @@ from mdcluster.core.model import (
     SetRaidDisks,
     SetReadonly,
     SetSize,
+    Stamp,
     StartArray,
     StopArray,
     StopLooking,
@@ -77,6 +78,7 @@ class Wish:
     answer: str = ""
     text: str = ""
     asked: int = 0
+    since: Stamp = ZERO  # the array's newest commit when it was first asked, or its release
 
     @property
     def settled(self) -> bool:
@@ -101,6 +103,7 @@ class Workload:
         self.shut: set[ArrayId] = set()  # no write of an application reaches them
         self.ownerless: dict[ArrayId, set[str]] = {}  # proposals made before it lost its owner
         self.paused: set[ArrayId] = set()  # nothing is copied in them
+        self.taken_back: dict[ArrayId, Stamp] = {}  # the last release that an --adopt has ended
 
     # --- applications --------------------------------------------------------------------
 
@@ -159,7 +162,11 @@ class Workload:
 
     def wish(self, change: Change, *, force: bool = False, at: Host | None = None) -> str:
         proposal = f"wish-{len(self.wishes) + 1}"
-        self.wishes[proposal] = Wish(proposal, change, force)
+        self.wishes[proposal] = wish = Wish(proposal, change, force)
+        if isinstance(change, ReleaseArray):
+            entry = self.world.check.committed_newest.get(change.array)
+            if entry is not None:
+                wish.since = entry.state.released_at if entry.state.released else entry.stamp
         if _opens(change):
             self.shut.discard(change.array)  # type: ignore[union-attr]
         if _resumes(change):
@@ -195,9 +202,9 @@ class Workload:
         late = effect.proposal in self.world.check.refused_in  # to another who asked, on its way
         if effect.proposal in self.world.check.settled and refused and not late:
             self.world.check.fail(f"(3) {effect.proposal} was done, now it is refused")
-        if isinstance(wish.change, ReleaseArray) and effect.state == "done" and not wish.settled:
-            self._given_back(wish.change.array)
         if effect.state == "done" and not wish.settled:
+            if isinstance(wish.change, ReleaseArray) and not self._is_overtaken(wish):
+                self._given_back(wish.change.array)
             if isinstance(wish.change, SetReadonly) and self._still_holds(wish, _opens):
                 self.shut.add(wish.change.array)
                 self.world.load["made_readonly"] += 1
@@ -470,6 +477,17 @@ class Workload:
         good = {m.device for m in roles.writable}
         return [d for d in found if d.events == newest.events and d.device in good]
 
+    def _is_overtaken(self, wish: Wish) -> bool:
+        """Whether "done" means a release that was already checked, and that an --adopt has ended.
+
+        Several administrators can wait for one release, and the first to hear of it may adopt.
+        """
+        uuid = wish.change.array
+        ended, newest = self.taken_back.get(uuid), self.world.check.newest_seen[uuid]
+        if ended is None or wish.since > ended:
+            return False
+        return not (newest.state.released_at > ended and wish.proposal in newest.recent)
+
     def _given_back(self, uuid: ArrayId) -> None:
         self.world.check.given_back(uuid)
         for disk in self.plain_disks(uuid):
@@ -499,6 +517,7 @@ class Workload:
         for disk in disks:
             disk.given_back = False
         old, here = _array_of(disks[0]), {disk.device: disk for disk in disks}
+        self.taken_back[uuid] = max(old.released_at, self.taken_back.get(uuid, ZERO))
         members = tuple(m for m in old.members if m.device in here)
         state = replace(old, members=members, active=True, last_serial=0, updated_s=0)
         state = replace(state, released=False, released_at=ZERO)
