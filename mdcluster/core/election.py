@@ -9,6 +9,8 @@ Rules of this file:
 * slow disks cost time, not terms: a node starts no campaign while its vote is being stored, and
   a candidate counts late votes until it enters another term;
 * a candidate that is shown a newer voter set needs a quorum of that one, too;
+* a candidate that keeps being refused shows its voter set: a voter that missed the candidate's
+  admission may be needed for the quorum, and without a writer would never learn of it;
 * the lease counts from the send time of a round that a quorum acknowledged; a writer
   without a lease, or that sees a higher term, is no writer any more;
 * a writer that hands over shuts its gate first and never opens it again in that term.
@@ -37,6 +39,9 @@ from mdcluster.core.timing import withhold_after
 
 ROUNDS_MAX = 64
 """Beat rounds remembered for the lease; older acknowledgements no longer count."""
+
+SHOW_VOTERS_AFTER = 3
+"""Failed campaigns before a candidate shows its voter set. Most refusals end by themselves."""
 
 TIMER = "election"
 
@@ -82,6 +87,7 @@ class Election:
         self._votes: dict[NodeId, Vote] = {}
         self._partial_votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
+        self._shown: Entry | None = None  # the newest cluster entry that a candidate has shown
         self._campaign_term = 0  # the term whose votes this node is counting
         self._storing: tuple[int, int] | None = None  # term and time of a vote not yet durable
         # the writer's lease
@@ -261,9 +267,28 @@ class Election:
         self._env.send(sender.node, PreVoteReply(self._ledger.term, not why, why))
 
     def on_pre_vote_reply(self, sender: Life, msg: PreVoteReply) -> None:
-        if self.role is Role.PRE_CANDIDATE and msg.granted and not self.broken:
+        if self.role is not Role.PRE_CANDIDATE or self.broken:
+            return
+        if msg.granted:
             self._pre_votes.add(sender.node)
             self._check_pre_votes()
+        elif self._attempts > SHOW_VOTERS_AFTER and self._ledger.formed:
+            # A refused vote in the receiver's own term: earlier releases ignore it.
+            entry = self._ledger.entries[CLUSTER_KEY]
+            self._env.send(sender.node, Vote(msg.term, False, "", (entry,), ()))
+
+    def _note_shown(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            if self._shown is None or entry.stamp > self._shown.stamp:
+                self._shown = entry
+
+    def _may_campaign(self, candidate: NodeId) -> bool:
+        """Whether it is a voter here, or in a newer set. `_has_won` decides whose votes count."""
+        shown = self._shown
+        newer = shown.state if shown and shown.stamp > self._ledger.stamp(CLUSTER_KEY) else None
+        if isinstance(newer, ClusterState) and newer.voter(candidate) is not None:
+            return True
+        return may_vote(self._ledger.cluster, candidate, self._env.names.get(candidate))
 
     def could_win(self, cluster: ClusterState, voter: NodeId) -> bool:
         """Whether the pre-votes so far, and this voter's, would elect this node in that set."""
@@ -297,7 +322,7 @@ class Election:
         # even if clusterips calls it a spectator again.
         if self.broken:
             return self.broken
-        if not may_vote(self._ledger.cluster, candidate, self._env.names.get(candidate)):
+        if not self._may_campaign(candidate):
             return "the candidate is not a voter, as far as this node knows"
         if not self._ledger.formed and lines_digest != self.lines_digest:
             return "clusterips differs between the two nodes, and no cluster is formed yet"
@@ -355,6 +380,8 @@ class Election:
     def on_vote(self, sender: Life, msg: Vote) -> None:
         if sender == self._env.me:
             self._on_vote_stored()
+        if not msg.granted:
+            self._note_shown(msg.vector)
         if not self.counts_votes() or msg.term != self._ledger.term or not msg.granted:
             return
         if self.broken:  # since it stood

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mdcluster.core.election import Election
 from mdcluster.core.events import Prepared
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
@@ -124,6 +125,28 @@ def release_answered_after_adoption(run):
     world.after_us(300_000, load.adopt, uuid)
 
 
+def voter_misses_an_admission(run):
+    """Of three voters one is readmitted, one misses that, and the writer then loses its state."""
+    world, writer = run.world, run.world.hosts[_writer(run)]
+    behind, admitted = (world.hosts[index] for index in _others(run, writer.index))
+
+    def lose(host):
+        host.crash()
+        host.lose_state()
+        host.boot()
+
+    def cut():
+        if not writer.core.ledger.cluster.voter(admitted.node):
+            world.after_us(50, cut)
+            return
+        behind.crash()
+        world.after_us(300_000, lose, writer)
+
+    lose(admitted)
+    world.after_us(SECOND_US, world.workload.admit_again)
+    cut()
+
+
 def prepare_without_stopping(self, effect):
     self.done(effect, Prepared(effect.op, "", (), ()))
 
@@ -151,6 +174,11 @@ def always(value):
 
 
 REVERTED = {
+    "new_voter_is_never_elected": Planted(
+        ((Election, "_note_shown", lambda *_: None),),
+        mix_of(voter_misses_an_admission, trouble_us=3 * SECOND_US, quiet_us=10 * SECOND_US),
+        "no writer",
+    ),
     "late_answer_gives_adopted_disks_back": Planted(
         ((Workload, "_is_overtaken", lambda *_: False),),
         mix_of(release_answered_after_adoption, assume_clean=True, trouble_us=SECOND_US),
