@@ -172,9 +172,19 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
+    """member_lost: the problem is that md has dropped a member here which the entry relies on."""
+
     key: str
     stamp: Stamp
     problem: str
+    member_lost: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StoppedUncleanly:
+    """A prepared stop found that the members may differ. The array stays down until it is left."""
+
+    array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
@@ -377,6 +387,7 @@ Event = (
     | Erased
     | Prepared
     | Applied
+    | StoppedUncleanly
     | ArrayLeft
     | ArrayKept
     | Held

@@ -459,6 +459,8 @@ class Node:
             self._apply_wait_ms[ev.key] = wait_ms
             self.env.after(("apply", ev.key), wait_ms)
             self.env.notify("apply_failed", key=ev.key, why=ev.problem)
+            if ev.member_lost:
+                self.departures.member_lost(ArrayId(ev.key))
         else:
             self._apply_wait_ms.pop(ev.key, None)
         writer = self.known_writer()

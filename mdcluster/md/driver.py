@@ -46,6 +46,10 @@ class ArrayBusyError(DriverError):
     """The array is open; it cannot be stopped."""
 
 
+class MemberLostError(DriverError):
+    """The step needs a member that md has dropped on this node after an error."""
+
+
 class HungError(DriverError):
     """md will not come back from this operation, nor from others, before the host is restarted."""
 
@@ -220,6 +224,7 @@ class MdDriver(Protocol):
         """Stop the use of a member (`faulty`). Its held writes stay held.
 
         A sync that runs is interrupted, as by `add` (drivers/md/raid1.c, raid1_error).
+        MemberLostError if it is the last good member on this node.
         """
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
@@ -260,7 +265,7 @@ class MdDriver(Protocol):
 
         All of a pass at once: md would begin to recover one that is left behind. After a
         replacement the member it replaces may be faulty at once, as in the kernel, or with the
-        `fail` that follows.
+        `fail` that follows. MemberLostError if one of them has failed on this node.
         """
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:

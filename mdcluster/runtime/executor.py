@@ -64,13 +64,14 @@ from mdcluster.core.events import (
     Probed,
     Sampled,
     SlotZeroed,
+    StoppedUncleanly,
     SuperblocksWritten,
     SyncReached,
     SyncStopped,
 )
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
 from mdcluster.core.reasons import Code, reason_of
-from mdcluster.md.driver import ArrayStatus, HungError, MdDriver
+from mdcluster.md.driver import ArrayStatus, HungError, MdDriver, MemberLostError
 from mdcluster.members import Members
 from mdcluster.members.errors import AdoptedError
 from mdcluster.members.slots import slot_offset_sectors
@@ -285,7 +286,7 @@ class Executor:
     # --- states ------------------------------------------------------------------------------
 
     async def _apply(self, effect: Apply) -> None:
-        entry, problem = effect.entry, ""
+        entry, problem, lost = effect.entry, "", False
         await self._queues.idle((entry.key, "reads"))
         array = ArrayId(entry.key)
         if array in self._unchecked:
@@ -301,10 +302,10 @@ class Executor:
             problem = text_of(error)
             self._on_adopted(array, problem)
         except FORESEEN as error:
-            problem = text_of(error)
+            problem, lost = text_of(error), isinstance(error, MemberLostError)
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
-        self._feed(Applied(entry.key, entry.stamp, problem))
+        self._feed(Applied(entry.key, entry.stamp, problem, lost))
 
     async def _leave(self, effect: LeaveArray) -> None:
         """An array that cannot be stopped by force takes the node with it: others count on it."""
@@ -359,6 +360,8 @@ class Executor:
     async def _prepare_stop(self, effect: PrepareDevices) -> None:
         prepare = self._arrays.shut if effect.readonly else self._arrays.stop
         problem = await prepare(effect.op, effect.array)
+        if self._arrays.stopped_uncleanly(effect.array):
+            self._feed(StoppedUncleanly(effect.array))
         self._feed(Prepared(effect.op, problem, (), ()))
 
     async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:

@@ -8,6 +8,7 @@ never committed, or when a state could not be applied at once. Rules of this fil
 * it goes on writing by itself only if it was activated before, and no member was failed since;
 * prepared to be stopped, it stays stopped whatever else its writer commits, until that writer
   commits the stop, gives it up or asks for new devices, or a later term commits anything;
+* stopped uncleanly, it stays down and refuses every stop until the core has left it;
 * prepared to be read-only, it admits no write, likewise;
 * what stays down although it is listed is tried again, later each time.
 
@@ -36,6 +37,7 @@ STOPS_MAX: Final = 1024
 AGAIN_MIN_S: Final = 0.2
 AGAIN_MAX_S: Final = 30.0
 AGAIN_TRIES: Final = 100
+UNCLEAN: Final = "a write may have reached only some members; a resync is being recorded, try again"
 
 
 def text_of(error: BaseException) -> str:
@@ -97,6 +99,9 @@ class StandingArrays:
     def runs(self, array: ArrayId) -> bool:
         return array in self._driver.arrays()
 
+    def stopped_uncleanly(self, array: ArrayId) -> bool:
+        return array in self._standing and not self._standing[array].clean
+
     # --- what was said last ----------------------------------------------------------------
 
     def note_hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
@@ -125,7 +130,7 @@ class StandingArrays:
         one = self._standing.setdefault(state.uuid, _Standing())
         one.note(state)
         stopping = any(_term_of(op) >= entry.stamp.term for op in one.stopped_by)
-        if stopping and self._applier.wants(state):
+        if (stopping or not one.clean) and self._applier.wants(state):
             return  # it does not run: all there is to apply is what it will be when it does
         self._forget_stops(state.uuid)
         if state.readonly or not any(_term_of(op) >= entry.stamp.term for op in one.shut_by):
@@ -187,13 +192,11 @@ class StandingArrays:
         one = self._standing.setdefault(array, _Standing())
         if self.runs(array):
             try:
-                clean = await self._driver.stop(array)
+                one.clean = await self._driver.stop(array)
             except FORESEEN as error:
                 return text_of(error)
-            if not clean:
-                one.clean = False
-                await self._restore(array)
-                return "a member failed while the array was being stopped; try again"
+        if not one.clean:
+            return UNCLEAN
         one.stopped_by.add(op)
         return ""
 
@@ -239,7 +242,7 @@ class StandingArrays:
     async def _restore(self, array: ArrayId) -> None:
         """Set it up again as it was last committed; if that fails, try later."""
         one = self._standing.get(array)
-        if one is None or one.wanted is None or one.stopped_by:
+        if one is None or one.wanted is None or one.stopped_by or not one.clean:
             return
         try:
             if not self.runs(array):

@@ -12,11 +12,13 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``slow-journal``: the same for every write to the journal.
 * ``cut``: while it is there, every message from a peer is dropped.
 * ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
+* ``delay-fail``: while it is there, a committed failure of a member waits before md applies it.
 * ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
 * ``short-scan``: while it is there, a scan reads only the first two devices named to it.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 """
 
+import asyncio
 import errno
 import json
 import os
@@ -29,7 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from mdcluster.core.local.responder import Responder
-from mdcluster.core.model import ArrayId, SyncKind
+from mdcluster.core.model import ArrayId, DeviceId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
@@ -137,6 +139,12 @@ class WatchedDriver(EmbeddedDriver):
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         await super().start_sync(array, kind, position_sectors)
         RECORDER.note("sync", kind=kind.value, position=position_sectors)
+
+    async def fail(self, array: ArrayId, device: DeviceId) -> None:
+        RECORDER.note("fail")
+        while (RECORDER.directory / "delay-fail").exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await super().fail(array, device)
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         if not force and (RECORDER.directory / "refuse-stop").exists():

@@ -8,6 +8,10 @@ chunks; it checks the gate before each write, and a frozen host may issue a chec
 member that comes or goes interrupts it. Of a kernel (`Quirks.kernel_md`), which takes no position
 then, every sync starts at 0; and while a member is not in sync it recovers that member, whatever
 is asked, and writes to no other: the bits of dead nodes the driver then copies itself, to all.
+
+md refuses to fail the last good member. The embedded driver drops any other one at its first error,
+for good. A write that a last copy refuses and a mirror takes is torn: the embedded driver answers
+EIO and its next stop is unclean; the kernel driver holds the write until it has completed it.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from mdcluster.core.model import (
     MemberState,
     SyncKind,
 )
+from mdcluster.core.rules.geometry import survives_without
 from tests.sim.disks import BLOCK_SECTORS, Disk, first_dirty_block, mask_of, whole_chunks
 from tests.sim.layout import layout_of
 
@@ -34,6 +39,7 @@ if TYPE_CHECKING:
     from tests.sim.hosts import Host
 
 
+LAST_GOOD = "the last good member cannot be failed"
 BY_POSITION = LOOKING | {SyncKind.RECOVER}
 
 
@@ -48,6 +54,7 @@ class Leg:
     by_bitmap: bool = False
     faulty: bool = False
     blocked: bool = False  # blocked, or unacknowledged errors: writes wait
+    dropped: bool = False  # by the embedded driver, after an error: blocked until it is faulty
     bad: set[int] = field(default_factory=set)  # blocks that are read elsewhere
 
 
@@ -117,6 +124,7 @@ class MdArray:
         self.sync_bits = 0  # to be copied by a pass of this host
         self.degraded_bits = 0  # md: NEEDED, written while not complete, or failed
         self.young_bits = 0  # written since the last sweep
+        self.torn: set[int] = set()  # blocks that differ on members in use after an EIO
 
     # --- status --------------------------------------------------------------------------
 
@@ -136,6 +144,9 @@ class MdArray:
         good = [x for x in self.legs if x.in_sync and not x.faulty and x.device not in without]
         groups = ([x.device for x in good if x.role in roles] for roles in self.layout.groups)
         return tuple(dict.fromkeys(group[0] for group in groups if len(group) == 1))
+
+    def is_last_good(self, leg: Leg) -> bool:
+        return leg.device in self.last_copies(without=[x.device for x in self.legs if x.dropped])
 
     @property
     def shut(self) -> bool:
@@ -248,7 +259,12 @@ class MdArray:
     def member_error(self, leg: Leg, why: str) -> None:
         if not leg.faulty:
             leg.blocked = self.write_pending = True
+            self._drop(leg)
             self.host.event(MemberFailed(self.uuid, leg.device, why))
+
+    def _drop(self, leg: Leg) -> None:
+        if self.host.world.quirks.embedded and not self.is_last_good(leg):
+            leg.dropped = leg.blocked = self.write_pending = True
 
     def _all_returned(self, write: Write) -> None:
         self.in_flight.remove(write)
@@ -281,7 +297,33 @@ class MdArray:
             for call in drained:
                 call()
 
+    def _lacking(self, write: Write) -> list[Leg]:
+        """Last copies that refused a write which a mirror in use has."""
+        if not any(leg in write.landed for leg in self.sources(write.block)):
+            return []
+        return [leg for leg in write.failed if self.is_last_good(leg)]
+
+    def _complete(self, write: Write) -> bool:
+        """As the kernel driver: copy it to the last copies that lack it. False if one refuses."""
+        for leg in self._lacking(write):
+            if not leg.disk.writes_for(self.host.index) or leg.disk.device != leg.device:
+                return False
+            self.put(leg, write)
+            self.host.world.load["writes completed on a last copy"] += 1
+            write.failed.remove(leg)
+            write.landed.append(leg)
+        return True
+
     def _finish(self, write: Write) -> None:
+        if self.host.world.quirks.embedded and self._lacking(write):
+            self.host.world.load["torn writes"] += 1
+            self.torn.add(write.block)
+            self._note_without_bit(self.torn)
+        elif not self._complete(write):
+            self.held.append(write)
+            for leg in self._lacking(write):
+                self.member_error(leg, "write error")
+            return
         if self.bitmap and (write.degraded or not self.complete or write.failed):
             self.degraded_bits |= self.whole(1 << write.block)
         acked = not write.doomed and any(leg.in_sync for leg in write.landed)
@@ -295,7 +337,7 @@ class MdArray:
     def read(self, block: int) -> tuple[int, Leg] | None:
         """What an application reads now: (value, member); None if no member answers."""
         legs = self.sources(block)
-        if not self.pinned and block < self.resync_from and len(legs) > 1:
+        if not self.pinned and not self.torn and block < self.resync_from and len(legs) > 1:
             first = int(self.host.world.rng.random() * len(legs))
             legs = legs[first:] + legs[:first]
         for leg in legs:
@@ -313,6 +355,7 @@ class MdArray:
             return
         if kernel:
             self.set_faulty(leg)
+        self._drop(leg)
         doubt = Doubt.MISSED if kernel else Doubt.NONE
         self.host.event(MemberFailed(self.uuid, leg.device, "read error", doubt))
 
@@ -333,7 +376,7 @@ class MdArray:
 
     def unblock(self, device: DeviceId) -> None:
         leg = self.leg(device)
-        if leg is None:
+        if leg is None or (leg.dropped and not leg.faulty):
             return
         leg.blocked = False
         if not leg.faulty:  # it stays in use: what it has refused ends in an I/O error
@@ -370,6 +413,10 @@ class MdArray:
 
     def follow(self, state: ArrayState, find: Callable[[DeviceId], Disk | None]) -> str:
         """Bring the members to a committed state; returns what stands against it."""
+        if self._loses_last_copy(state):
+            self.host.world.load["last good members not failed"] += 1
+            self.broken = True
+            return LAST_GOOD
         self.state, self.layout = state, layout_of(state)
         self.readonly = state.readonly
         self._follow_chunk(state.bitmap_chunk_sectors // BLOCK_SECTORS)
@@ -403,6 +450,11 @@ class MdArray:
             if state.sync is None and state.resync_sectors is None and not dirty:
                 self.sync_bits = 0
         return problem
+
+    def _loses_last_copy(self, state: ArrayState) -> bool:
+        """Whether the state has some data only on members that are out of use here."""
+        lost = [x.device for x in self.legs if x.blocked and (x.dropped or x.faulty)]
+        return not survives_without(state, *lost)
 
     def _follow_member(self, member: Member, find: Callable[[DeviceId], Disk | None]) -> str:
         leg = self.leg(member.device)
@@ -441,12 +493,18 @@ class MdArray:
         self.host.world.load["bitmaps_added" if on else "bitmaps_removed"] += 1
         for write in self.in_flight + self.held if on else ():
             write.without_bit = self._set_bits(1 << write.block)
+        if on and self.torn:
+            self._set_bits((1 << self.size) - 1)
+        self._note_without_bit(self.torn)
 
     def note_torn(self) -> None:
         """It ends with unfinished writes, of which no bit may tell."""
+        self._note_without_bit({write.block for write in self.in_flight + self.held})
+
+    def _note_without_bit(self, blocks: set[int]) -> None:
         if not self.bitmap:
-            torn = self.host.world.check.torn.setdefault((self.uuid, self.host.life), set())
-            torn.update(write.block for write in self.in_flight + self.held)
+            key = (self.uuid, self.host.life)
+            self.host.world.check.torn.setdefault(key, set()).update(blocks)
 
     def _set_bits(self, mask: int) -> list[Leg]:
         """Set bits of the own slot on every member; returns where that failed."""
@@ -494,7 +552,7 @@ class MdArray:
 
         It writes the members one after the other: a crash may leave them different.
         """
-        if not self.attended:
+        if not self.attended or self.torn:
             return
         keep = self.sync_bits | self.degraded_bits | self.young_bits
         self.young_bits = 0
@@ -543,6 +601,8 @@ class MdArray:
         self.may_go |= set(failed) if self.jammed else set()
         refused -= self._failed_on_every_copy()
         if not self.jammed or self.in_flight or refused - self.may_go:
+            return
+        if not all(map(self._complete, self.held)):
             return
         self.host.world.load["holds_freed"] += 1
         held, self.held = self.held, []

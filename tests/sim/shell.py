@@ -50,6 +50,7 @@ from mdcluster.core.events import (
     Probed,
     Sampled,
     SlotZeroed,
+    StoppedUncleanly,
     SuperblocksWritten,
 )
 from mdcluster.core.model import (
@@ -66,7 +67,7 @@ from mdcluster.core.model import (
 )
 from tests.sim.copying import GATE_SHUT, Copying
 from tests.sim.disks import Disk, mask_of
-from tests.sim.mdmodel import MdArray
+from tests.sim.mdmodel import LAST_GOOD, MdArray
 from tests.sim.stopping import StoppedArray
 
 if TYPE_CHECKING:
@@ -375,7 +376,13 @@ class ArrayShell(Copying):
             array.young_bits = 0
             array.clean_bits()
             self._stop_array(array)
-        self.stopped.setdefault(effect.array, StoppedArray()).ops.add(effect.op)
+        stopped = self.stopped.setdefault(effect.array, StoppedArray())
+        if not stopped.clean:
+            self.world.load["unclean stops refused"] += 1
+            self.host.event(StoppedUncleanly(effect.array))
+            self.done(effect, Prepared(effect.op, "the stop was unclean", (), ()))
+            return
+        stopped.ops.add(effect.op)
         self.done(effect, Prepared(effect.op, "", (), ()))
 
     def _stays_stopped(self, entry: Entry) -> bool:
@@ -383,7 +390,7 @@ class ArrayShell(Copying):
         if stopped is None:
             return False
         stopped.note(entry.state)
-        if stopped.outlasts(entry) and self.host.life in entry.state.running:
+        if (stopped.outlasts(entry) or not stopped.clean) and self.host.life in entry.state.running:
             self.world.load["commits during a prepared stop"] += 1
             return True
         stopped.ops.clear()
@@ -391,7 +398,7 @@ class ArrayShell(Copying):
 
     def _restart(self, uuid: ArrayId, op: int) -> None:
         """The round was abandoned. A start that fails is tried again."""
-        if stopped := self.stopped.get(uuid):
+        if (stopped := self.stopped.get(uuid)) and stopped.clean:
             stopped.ops.discard(op)
             if not stopped.ops and stopped.state is not None and self._bring(stopped.state):
                 self.host.later(400_000, self._put, uuid, lambda: self._restart(uuid, op))
@@ -445,7 +452,9 @@ class ArrayShell(Copying):
                 )  # a new member is there when they are over
                 return
         self.world.check.applied(self.host, entry, problem)
-        self.done(effect, Applied(entry.key, entry.stamp, problem))
+        # For a member that the kernel has set faulty, the planner refuses before md does.
+        lost = problem == LAST_GOOD and self.world.quirks.embedded
+        self.done(effect, Applied(entry.key, entry.stamp, problem, lost))
 
     def _bring(self, state: ArrayState) -> str:
         host = self.host
@@ -499,7 +508,8 @@ class ArrayShell(Copying):
             if busy or self.world.rng.random() < 0.5:
                 self.done(effect, ArrayKept(effect.array, "it is in use"))
                 return
-        clean = array is None or not array.held
+        stopped = self.stopped.get(effect.array, StoppedArray())
+        clean = stopped.clean if array is None else not (array.held or array.torn)
         if array is not None:
             if self._drains(array, self._leave, effect):
                 return

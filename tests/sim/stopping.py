@@ -19,11 +19,13 @@ class StoppedArray:
     activated: bool = False
     shut_by: set[int] = field(default_factory=set)
     ops: set[int] = field(default_factory=set)  # the rounds that keep it stopped
+    clean: bool = True  # if not, it stays down until the core has left it
 
     @classmethod
     def of(cls, array):
         state = array.state if array.caught_up else None
-        return cls(state, array.hold, array.pinned, array.clean and array.started, array.shut_by)
+        activated = array.clean and array.started
+        return cls(state, array.hold, array.pinned, activated, array.shut_by, clean=not array.torn)
 
     def note(self, state):
         """After a member's failure, writes wait until the writer unblocks them."""

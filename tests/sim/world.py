@@ -95,6 +95,11 @@ class Quirks:
     fence_agent: bool = False  # a silent host is powered off; else one waits for an end
     stable_after_us: int = 0  # how long after a death all reads must be stable; 0: not checked
 
+    @property
+    def embedded(self) -> bool:
+        """Whether md is the embedded driver: it has none of a kernel's ways with failed writes."""
+        return not (self.kernel_md or self.outlives or self.jams or self.stalls)
+
 
 class World:
     """Everything there is. `core_factory` makes the core of a host when it boots."""

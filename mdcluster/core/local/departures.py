@@ -5,11 +5,16 @@ Rules of this file:
 * a failure that md reports here is proposed until it is committed, whatever becomes of writers;
 * if the others can use the member, the node may have to leave the array instead; the last good
   member never goes: then its writes fail, or, if its md has set it faulty by itself, it leaves;
+* if a commit leaves some data only on a member that md has already dropped here, the node leaves.
+  That member has every acknowledged write: those that it missed here are still held, and now fail;
 * an array with a member that another cluster has adopted is left, and none of its members is
   failed for that: it would go on with outdated data;
 * an array is left by stopping it first; only then is it proposed that this life has left
   (with bits left behind unless every write was finished), again until it is committed;
-* what was left is not run again before an administrator says so, or the daemon restarts;
+* what was left is not run again before an administrator says so, or the daemon restarts; the
+  exceptions are in `Rejoin`;
+* a prepared stop that turns out unclean is refused, and the node leaves: a committed stop would
+  drop the resync that the members need;
 * an array that a commit lists for this life, but that its md does not run when the daemon
   starts, was stopped nobody knows how: this life ends in it, with bits left behind;
 * where arrays outlive the daemon, its orderly stop leaves those in use running;
@@ -17,10 +22,11 @@ Rules of this file:
 """
 
 from collections.abc import Callable
+from enum import Enum, auto
 
 from mdcluster.core.effects import LeaveArray, Stopped
 from mdcluster.core.env import Env
-from mdcluster.core.events import ArrayAdopted, ArrayKept, ArrayLeft, MemberFailed
+from mdcluster.core.events import ArrayAdopted, ArrayKept, ArrayLeft, MemberFailed, StoppedUncleanly
 from mdcluster.core.local.asks import Asks
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
@@ -50,6 +56,8 @@ SHUTTING_DOWN = "this node is shutting down"
 STOPS = "the daemon is stopping"
 
 NOT_RUNNING = "the array was not running when the daemon started"
+UNCLEAN_STOP = "a write may have reached only some members, so a resync is needed"
+LAST_COPY_LOST = "a member failed on this node just as it became the last good member"
 
 SHUTDOWN_MS = 3_000
 """How long an orderly stop may take before the process just ends (its lock then tells)."""
@@ -58,6 +66,14 @@ SHUTDOWN_MS = 3_000
 def shutdown_extra_ms(arrays: int) -> int:
     """A large cluster gets longer: leaving takes one commit per array."""
     return 50 * max(arrays - SMALL_ARRAYS_MAX, 0)
+
+
+class Rejoin(Enum):
+    """When a node may run an array again, once its departure is committed."""
+
+    ON_REQUEST = auto()
+    AT_ONCE = auto()
+    IF_NOBODY_RUNS = auto()  # if others can use the last copy, the fault is likely this node's
 
 
 class Departures:
@@ -85,6 +101,7 @@ class Departures:
         self._holds = holds
         self._asks = asks
         self.left: dict[ArrayId, str] = {}  # and why
+        self._rejoin: dict[ArrayId, Rejoin] = {}
         self._leaving: set[ArrayId] = set()  # md is stopping them
         self._unlisted: set[ArrayId] = set()  # left, and a commit says so
         self._adopted: set[ArrayId] = set()  # being left because of another cluster
@@ -125,6 +142,8 @@ class Departures:
             return
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
+        if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
+            return  # it is being left for this failure already
         if reason_of(refusal).code == Code.LEAVE_ARRAY:
             self.leave(array, refusal)
         elif survives_without(state, device):
@@ -134,7 +153,18 @@ class Departures:
         else:
             self._replica.give_up(array, device)
 
+    def member_lost(self, array: ArrayId) -> None:
+        """An apply needs a member that md has dropped. Unless that one can be failed, no retry and
+        no later commit will help."""
+        if array not in self.left and self._replica.lacks_last_copy(array):
+            self._env.timers.cancel_all(FAILED_TIMER, array)  # a retry could end the next stay
+            self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
+
     # --- arrays that are left ---------------------------------------------------------------
+
+    def stopped_uncleanly(self, ev: StoppedUncleanly) -> None:
+        if ev.array not in self.left:
+            self.leave(ev.array, UNCLEAN_STOP, rejoin=Rejoin.AT_ONCE)
 
     def array_adopted(self, ev: ArrayAdopted) -> None:
         state = self._replica.newest(ev.array)
@@ -143,9 +173,11 @@ class Departures:
             self._adopted.add(ev.array)
             self.leave(ev.array, ev.why)
 
-    def leave(self, array: ArrayId, why: str, *, force: bool = True) -> None:
+    def leave(
+        self, array: ArrayId, why: str, *, force: bool = True, rejoin: Rejoin = Rejoin.ON_REQUEST
+    ) -> None:
         """Stop an array here (it may never have got as far as running), and stay out of it."""
-        self.left[array] = why
+        self.left[array], self._rejoin[array] = why, rejoin
         self._unlisted.discard(array)
         if array not in self._leaving:
             self._env.notify("array_left", array=array, why=why)
@@ -162,7 +194,7 @@ class Departures:
 
     def not_running(self, array: ArrayId) -> None:
         """Listed, but md does not run it: whether every write was finished nobody knows."""
-        self.left[array] = NOT_RUNNING
+        self.left[array], self._rejoin[array] = NOT_RUNNING, Rejoin.AT_ONCE
         self._env.notify("array_not_running", array=array, why=NOT_RUNNING)
         self.propose_left(array, self._stay(array), clean=False)
 
@@ -201,8 +233,10 @@ class Departures:
     def state_applied(self, state: ArrayState) -> None:
         if self._env.me not in state.running:
             self._unlisted.add(state.uuid)
-            if self.left.get(state.uuid) == NOT_RUNNING:
-                del self.left[state.uuid]  # it may join again, as any other node
+            rejoin = self._rejoin.get(state.uuid)
+            if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
+                del self._rejoin[state.uuid]
+                self.left.pop(state.uuid, None)  # it may join again, as any other node
 
     def voter_again(self) -> None:
         """What it left for want of a vote it may join, once it is not listed any more."""
@@ -213,6 +247,7 @@ class Departures:
     def forget(self, array: ArrayId) -> None:
         """The array was released: if it comes again it is a new one."""
         self.left.pop(array, None)
+        self._rejoin.pop(array, None)
         self._unlisted.discard(array)
         self._prepared.pop(array, None)
 
@@ -220,6 +255,7 @@ class Departures:
         """An administrator asks this very node to assemble what it left."""
         if array in self._unlisted:
             self.left.pop(array, None)
+            self._rejoin.pop(array, None)
 
     def waiting(self) -> list[Wait]:
         """What this node leaves, or stays out of."""

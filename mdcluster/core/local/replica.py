@@ -36,6 +36,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "release"
 SAMPLE_GAP_MS = 100
@@ -343,6 +344,13 @@ class Replica:
         if array in self._unlocking or array in self._unsure:
             return True
         return bool(self._held_by.get(array))
+
+    def lacks_last_copy(self, array: ArrayId) -> bool:
+        """Whether the entry being applied has some data only on members that failed here."""
+        entry = self._applying.get(array)
+        if entry is None or not isinstance(entry.state, ArrayState):
+            return False
+        return not survives_without(entry.state, *self._held_by.get(array, ()))
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
         """Whether md here has the device as a good member, or its failure was not released yet."""

@@ -491,13 +491,14 @@ class EmbeddedArray:
 
     async def _prepare_clear(self) -> bool:
         """Before bits are cleared: what they stand for is durable on every member, or they stay."""
-        if self._read_only or self.members.degraded or self.members.failure_pending:
+        # A recovery ends the degraded state, but leaves the members of a torn write different.
+        if self._read_only or self.members.degraded or not self.finished_everywhere:
             return False
         try:
             missed = await self._flush_members()
         except OSError:
             return False
-        return not missed and not self.members.degraded and not self.members.failure_pending
+        return not missed and not self.members.degraded and self.finished_everywhere
 
 
 def _next_multiple(number: int, step: int) -> int:

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from mdcluster.core.model import DeviceId, MemberState
 from mdcluster.core.model import Member as MemberEntry
-from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.driver import DriverError, MemberLostError, MemberStatus
 from mdcluster.md.embedded.writes import Writes
 from mdcluster.md.member_io import LateError, MemberIo
 from mdcluster.md.raid import Copy, Geometry
@@ -191,7 +191,7 @@ class MemberSet:
         if member.faulty:
             return False
         if self.is_last_good(member) and not even_last:
-            raise DriverError(
+            raise MemberLostError(
                 f"array {self.name}: {member.io.path} is the last good member, it cannot be failed"
             )
         if not member.failed:
@@ -229,9 +229,10 @@ class MemberSet:
     def take_in(self, device: DeviceId) -> None:
         """A recovered member may be read from here on."""
         member = self.attached(device)
-        if member.failed or member.role < 0:
-            what = "failed" if member.failed else "a spare"
-            raise DriverError(f"array {self.name}: {member.io.path} is {what}, not recovered")
+        if member.failed:
+            raise MemberLostError(f"array {self.name}: {member.io.path} is failed, not recovered")
+        if member.role < 0:
+            raise DriverError(f"array {self.name}: {member.io.path} is a spare, not recovered")
         member.in_sync = True
         member.entry = replace(member.entry, state=MemberState.IN_SYNC)
 

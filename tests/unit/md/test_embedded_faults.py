@@ -12,7 +12,7 @@ import pytest
 
 from mdcluster.core.model import DeviceId, Member, MemberState, SyncKind
 from mdcluster.md import buffers, member_io
-from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
 from mdcluster.md.embedded import array as embedded_array
 from mdcluster.md.faults import Access, Direction, Purpose
 from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, reached
@@ -741,3 +741,33 @@ async def test_add_waits_for_writes_that_know_nothing_of_the_member(lab: Embedde
     assert not add.done()
     freeze.thaw()
     await asyncio.wait_for(asyncio.gather(add, write), PATIENCE_S)
+
+
+async def test_the_bit_of_a_torn_write_outlasts_a_recovery(lab):
+    """The recovery copies only to the new member, so the other two still differ."""
+    await lab.start(array(10, 3))
+    await lab.release(device(0))
+    await lab.driver.remove(ARRAY, device(0))
+    lab.break_writes(device(1))
+    with pytest.raises(OSError, match="cannot be set faulty"):
+        await lab.write(2 * array(10).chunk_sectors * SECTOR, b"b" * BLOCK)
+    lab.heal(device(1))
+    fresh = member(3, MemberState.RECOVERING, role=0)
+    await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
+    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+    await lab.driver.stop_sync(ARRAY)
+    await lab.driver.take_in(ARRAY, [fresh.device])
+    assert not await lab.driver.stop(ARRAY)
+    assert any(lab.slot_of(device(2)))
+
+
+async def test_a_step_that_needs_a_dropped_member_says_so(lab):
+    await lab.start(array())
+    lab.break_reads(device(0))
+    for _ in range(2):
+        await lab.read(0, BLOCK)
+    with pytest.raises(MemberLostError):
+        await lab.driver.fail(ARRAY, device(1))
+    with pytest.raises(MemberLostError):
+        await lab.driver.take_in(ARRAY, [device(0)])

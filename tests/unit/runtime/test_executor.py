@@ -45,6 +45,7 @@ from mdcluster.core.events import (
     Probed,
     Sampled,
     SlotZeroed,
+    StoppedUncleanly,
     SuperblocksWritten,
     SyncReached,
     SyncStopped,
@@ -75,6 +76,7 @@ from mdcluster.md.driver import (
 from mdcluster.md.plan import BeforeRun
 from mdcluster.members.members import Proved
 from mdcluster.runtime.executor import Executor
+from mdcluster.runtime.standing import UNCLEAN
 from mdcluster.workers import AccessLateError
 
 ARRAY, DEVICE = ArrayId("array"), DeviceId("device")
@@ -619,13 +621,15 @@ async def test_what_cannot_be_set_up_again_is_tried_again(
     await rig.when(lambda: rig.driver.running)
 
 
-async def test_a_stop_that_lost_a_member_is_no_prepared_stop(rig: Rig) -> None:
+async def test_an_unclean_stop_is_refused_until_the_array_is_left(rig: Rig) -> None:
     await run_an_array(rig)
     rig.driver.stops_clean = False
-    rig.start(stopping()[0])
-    await rig.when(lambda: bool(rig.events[-1:]) and isinstance(rig.events[-1], Prepared))
-    assert rig.events[-1] != stopping()[1]
-    assert rig.driver.running
+    for op in (OP, OP + 1):
+        effect, applied = apply(op - OP + 8)
+        rig.start(replace(stopping()[0], op=op), ForgetPrepared(op), effect)
+        await rig.until(StoppedUncleanly(ARRAY), Prepared(op, UNCLEAN, (), ()), applied)
+        assert not rig.driver.running
+        rig.driver.stops_clean = True
     rig.start(LeaveArray(ARRAY))
     await rig.until(ArrayLeft(ARRAY, False))
 

@@ -1,0 +1,95 @@
+"""I/O errors of a member that has, or is about to have, the last copy of some data."""
+
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mdcluster.control.client import RefusedError
+from mdcluster.control.verbs import AssembleArgs, CreateArgs, GrowArgs, StopArgs, Verb
+from mdcluster.md.nbd.protocol import NbdError
+from tests.blocks import BLOCK_BYTES, Block
+from tests.cluster.harness import LIMIT_S
+from tests.cluster.images import data_area
+from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.test_members import IMAGE_MIB, started, states
+from tests.cluster.workload import verify_everywhere, write_now
+
+pytestmark = pytest.mark.cluster
+CHUNK_BYTES = 65536
+
+
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_nodes_drop_a_member_while_its_mirror_is_failed(tmp_path, names):
+    with ProofCluster(tmp_path, len(names), settings=FAST) as cluster:
+        (dropped, failed), _ = started(cluster)
+        daemons = [cluster.proof(name) for name in names]
+        blocks = [Block(number, number) for number in range(len(daemons))]
+        for daemon, block in zip(daemons, blocks, strict=True):
+            write_now(daemon.nbd("r"), block)
+            (daemon.faults / "delay-fail").touch()
+        with (
+            ThreadPoolExecutor() as pool,
+            cluster.changing(Verb.FAIL, "r", str(failed), daemons[0]),
+        ):
+            writes = []
+            for daemon in daemons:
+                cluster.until(lambda d=daemon: delays_fail(d), "--fail is being applied")
+                (daemon.faults / f"eio-{dropped.name}").touch()
+            for daemon, block in zip(daemons, blocks, strict=True):
+                writes.append(pool.submit(write_now, daemon.nbd("r"), block))
+                daemon.until("member_failed")
+            for daemon in daemons:
+                (daemon.faults / "delay-fail").unlink()
+            for write in writes:  # only the failed mirror has them
+                assert isinstance(write.exception(LIMIT_S), NbdError)
+        for daemon in daemons:
+            (daemon.faults / f"eio-{dropped.name}").unlink()
+        cluster.until_running("r", names)
+        assert states(cluster) == ["in_sync", "faulty"]
+        verify_everywhere(cluster.sockets("r"), blocks)
+        write_now(daemons[0].nbd("r"), blocks[0])
+
+
+def delays_fail(daemon):
+    return any(line["what"] == "fail" for line in daemon.trace())
+
+
+def test_a_torn_write_is_resynced_however_often_the_array_is_stopped(tmp_path):
+    with ProofCluster(tmp_path, 1, settings=FAST) as cluster:
+        cluster.start_all()
+        daemon = cluster.proof("a")
+        images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
+        paths = tuple(map(str, images))
+        daemon.ask(Verb.CREATE, CreateArgs(new(), "r", 10, 3, paths, 0, None, CHUNK_BYTES // 512))
+        cluster.until_running("r", "a")
+        cluster.until_in_sync("r")
+        daemon.ask(Verb.GROW, GrowArgs(new(), "r", bitmap="none"))
+        cluster.change(Verb.FAIL, "r", paths[0])
+        block = Block(2 * CHUNK_BYTES // BLOCK_BYTES, 0)  # on the second and the third member
+        write_now(daemon.nbd("r"), block)
+
+        def copies():
+            return {data_area(image)[CHUNK_BYTES:][:BLOCK_BYTES] for image in images[1:]}
+
+        def stopped():
+            try:
+                daemon.ask(Verb.STOP, StopArgs(new(), "r"))
+            except RefusedError:
+                return False
+            return True
+
+        (daemon.faults / "eio-m1").touch()
+        with pytest.raises(NbdError):
+            write_now(daemon.nbd("r"), block)
+        (daemon.faults / "eio-m1").unlink()
+        assert len(copies()) == 2
+        cluster.until(stopped, "the array is stopped")
+        daemon.ask(Verb.ASSEMBLE, AssembleArgs(new(), "r"))
+        cluster.until_running("r", "a")
+        cluster.until(lambda: len(copies()) == 1, "the copies are equal")
+        verify_everywhere(cluster.sockets("r"), [block])
+
+
+def new():
+    return str(uuid.uuid4())

@@ -1,0 +1,98 @@
+"""Errors of a member that has, or is about to have, the last copy of some data."""
+
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.core.local.departures import Departures
+from mdcluster.core.model import FailMember, StartArray, StopArray
+from tests.sim.cores import node_core
+from tests.sim.disks import EVERY_HOST
+from tests.sim.faults import SECOND_US
+from tests.sim.mdmodel import MdArray
+from tests.sim.planted import Planted, planted
+from tests.sim.scenes import mix_of
+from tests.sim.swarm import run_seed
+from tests.sim.world import Quirks
+
+
+def mirror_fails_as_a_member_is_dropped(run):
+    """The only running host drops a member just after --fail of its mirror is committed."""
+    world = run.world
+    world.workload.io_until_us = 0  # or the stops would be refused
+    uuid = world.workload.arrays[0]
+    dropped, failed = (member.device for member in world.array(uuid).in_sync)
+
+    def drop():
+        if world.check.newest_seen[uuid].state.member(failed).state != "faulty":
+            world.after_us(100, drop)
+            return
+        array = only.md.arrays[uuid]
+        array.member_error(array.leg(dropped), "write error")
+
+    only, *others = world.hosts
+    for host in others:
+        world.workload.wish(StopArray(uuid, host.node))
+    world.after_us(SECOND_US, world.workload.wish, FailMember(uuid, failed, "told to"))
+    world.after_us(SECOND_US, drop)
+
+
+def torn_write_and_two_stops(run):
+    """A degraded raid10 of three without a bitmap: a last copy refuses what its mirror takes."""
+    world = run.world
+    world.workload.pause_us, world.workload.bitmap = 10_000, False
+    uuid = world.workload.create(3, raid10=(3, 2, 1), assume_clean=True)
+
+    def degrade():
+        first, second, _ = (member.device for member in world.array(uuid).in_sync)
+        world.workload.wish(FailMember(uuid, first, "told to"))
+        disk = world.disk_of(second)
+        world.after_us(500_000, disk.bad_writes.add, EVERY_HOST)
+        world.after_us(1_500_000, disk.mend)
+
+    def pause():
+        world.workload.io_until_us = 0
+
+    world.after_us(500_000, degrade)
+    world.after_us(1_900_000, pause)
+    for at_us in range(2_500_000, 5 * SECOND_US, 250_000):
+        world.after_us(at_us, world.workload.wish, StopArray(uuid))
+    world.after_us(5 * SECOND_US, world.workload.wish, StartArray(uuid))
+
+
+def leave_cleanly(self, ev, array_left=Departures.array_left):
+    array_left(self, replace(ev, clean=True))
+
+
+PLANTED = {
+    "apply_without_the_last_copy_is_retried": Planted(
+        ((Departures, "member_lost", lambda self, array: None),),
+        mix_of(mirror_fails_as_a_member_is_dropped, disks=2, assume_clean=True),
+        "is not settled",
+    ),
+    "stop_forgets_a_torn_write": Planted(
+        ((Departures, "array_left", leave_cleanly),),
+        mix_of(torn_write_and_two_stops, arrays=0, trouble_us=6 * SECOND_US),
+        "differs with no bit set",
+    ),
+    "torn_write_is_not_completed": Planted(
+        ((MdArray, "_complete", lambda self, write: True),),
+        mix_of(
+            torn_write_and_two_stops,
+            arrays=0,
+            trouble_us=6 * SECOND_US,
+            quirks=Quirks(kernel_md=True),
+        ),
+        "differs with no bit set",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", sorted(PLANTED))
+def test_violation_returns_only_without_its_fix(name):
+    bug = PLANTED[name]
+    with planted(bug):
+        seeds = range(1, bug.seeds + 1)
+        seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
+    assert seed is not None
+    assert run_seed(seed, node_core, bug.mix())[1] == ""
