@@ -62,7 +62,7 @@ from mdcluster.fence.process import ProcessLock, alone
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
 from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.driver import DriverError, MdDriver
-from mdcluster.md.open import open_md
+from mdcluster.md.open import may_lose_bits, open_md
 from mdcluster.members import Members
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.places import PLACES
@@ -256,6 +256,7 @@ class Service:
         inherited = await inherit_arrays(driver, known)
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
+        node.env.may_lose_bits = may_lose_bits
         if self._settings.policy.auto_re_add:
             node.keeper.re_adder.delay_ms = self._settings.policy.re_add_delay_ms
         settings = with_live_timing(settings, node)
@@ -656,4 +657,4 @@ def _sync_limits(settings: Settings) -> SyncLimits:
     low = resync.window_min_kib * SECTORS_PER_KIB
     high = resync.window_max_kib * SECTORS_PER_KIB
     start = min(max(SyncLimits().window_start_sectors, low), high)
-    return SyncLimits(low, high, start, resync.speed_max_kib)
+    return SyncLimits(low, high, start, resync.speed_max_kib, resync.repair_after_crash)

@@ -202,6 +202,11 @@ def _names(array: ArrayDetail) -> Iterator[str]:
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
     yield from _snapshot(array)
+    if array.block_bytes != 512:
+        yield _row("Block Size", f"{array.block_bytes} bytes")
+    if repair := array.crash_repair:
+        percent = repair.position_sectors * 100 // max(repair.end_sectors, 1)
+        yield _row("Crash Repair", f"{repair.state}, {percent}% done")
     if check := array.last_check:
         verb = "repaired" if check.kind is SyncWord.REPAIR else "differ"
         found = f"{check.mismatched_sectors} sectors {verb}" if check.mismatched_sectors else ""

@@ -74,6 +74,7 @@ class Resync:
     speed_max_kib: int = 0
     window_min_kib: int = 1024
     window_max_kib: int = 256 * 1024
+    repair_after_crash: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,6 +288,7 @@ _SECTIONS: dict[str, _Checks] = {
         "speed_max_kib": _integer(0, SPEED_KIB_MAX),
         "window_min_kib": _integer(*WINDOW_KIB_LIMITS),
         "window_max_kib": _integer(*WINDOW_KIB_LIMITS),
+        "repair_after_crash": _boolean,
     },
     "quorum": {
         "disk": _absolute_or_none,

@@ -188,6 +188,8 @@ class ArrayDetail(NamedTuple):
     exclusive: bool = False  # runs only where it was activated: see `running`
     snapshot: SnapshotInfo | None = None  # of this array, or the one that it is
     forked: tuple[str, ...] = ()  # paths of the disks that hold the other half of a fork
+    crash_repair: SyncInfo | None = None  # never in `sync`: nothing waits for it
+    block_bytes: int = 512
 
 
 class MdstatArray(NamedTuple):

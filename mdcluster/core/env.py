@@ -4,6 +4,8 @@ One :class:`Env` belongs to one node. The composer (:mod:`mdcluster.core.node`) 
 at every step and collects what the parts emitted; the parts never see a clock.
 """
 
+from collections.abc import Callable
+
 from mdcluster.core.effects import Effect, Notify, Send
 from mdcluster.core.messages import Message
 from mdcluster.core.model import Life, NodeId
@@ -68,6 +70,8 @@ class Env:
         self.timing = timing
         self.names: dict[NodeId, str] = {me.node: name}
         """Line names of all nodes seen, this one among them."""
+        self.may_lose_bits: Callable[[Life], bool] = lambda _: False
+        """Whether a life's md lets writes overtake their bitmap bits. Set by the daemon."""
         self.now_ms = 0
         self.timers = Timers()
         self.jitter = Jitter(seed)

@@ -99,6 +99,7 @@ class Member:
     replacement: bool = False  # RECOVERING: another one is in sync in its role until it is, too
     left_at: Stamp = ZERO  # when it failed last it showed a commit at least this new
     io_error: bool = added(False, since=4)  # FAULTY by an error, not by a command
+    full_recovery: bool = added(False, since=5)  # by_bitmap, but bits may be lost: all is copied
 
 
 class SyncKind(StrEnum):
@@ -123,6 +124,7 @@ class SyncPass:
     # raid10: sectors of each device (md counts a raid10 resync in array sectors, so what is
     # written to superblocks is converted)
     started_s: int = added(0)  # of a check or repair, in seconds since the epoch; 0: unknown
+    background: bool = added(False, since=5)  # the repair after a crash
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +144,7 @@ class SyncLimits:
     window_max_sectors: int = 32 * 2048
     window_start_sectors: int = 8 * 2048
     speed_max_kib: int = 0
+    repair_after_crash: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -221,6 +224,8 @@ class ArrayState:
     last_check: CheckResult | None = added(None)
     snapshot: Snapshot | None = added(None, since=4)
     exclusive: bool = added(False, since=4)  # runs only where it was activated
+    repair_sectors: int | None = added(None, since=5)  # a crash has made a repair due from here on
+    block_bytes: int = added(512, since=5)  # logical block size, whichever members are left
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -600,6 +605,7 @@ class EndLife:
     array: ArrayId
     life: Life
     stay: int = 0
+    lost_bits: bool = added(False, since=5)  # writes may have overtaken their bits; the writer says
 
 
 @dataclass(frozen=True, slots=True)
@@ -607,6 +613,7 @@ class BeginSync:
     array: ArrayId
     kind: SyncKind
     now_s: int = added(0)  # the requester's wall clock, for the record of a check or repair
+    background: bool = added(False, since=5)  # the repair after a crash; the writer's own
 
 
 @dataclass(frozen=True, slots=True)
@@ -632,6 +639,23 @@ class StopLooking:
     """--action=idle: a check or a repair that is under way ends where it is."""
 
     array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class CancelRepair:
+    """The repair after a crash is switched off. The writer's own."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+
+
+@dataclass(frozen=True, slots=True)
+class RaiseBlockSize:
+    """md has given the array this logical block size on some node."""
+
+    SINCE: ClassVar[int] = 5
+    array: ArrayId
+    block_bytes: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -788,6 +812,8 @@ ArrayChange = (
     | SettleSplit
     | SetSnapshotReader
     | ForgetSnapshot
+    | CancelRepair
+    | RaiseBlockSize
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness

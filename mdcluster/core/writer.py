@@ -13,6 +13,7 @@ from mdcluster.core.messages import BeatAck, Consult, Propose
 from mdcluster.core.model import (
     CLUSTER_KEY,
     SMALL_ARRAYS_MAX,
+    ArrayChange,
     ArrayId,
     ArrayState,
     Checkpoint,
@@ -153,6 +154,8 @@ class Writer:
             if is_outsiders_failure(self._node, sender, msg):
                 self._node.commits.answer(ask, "refused", "this node no longer runs the array")
                 return
+            if isinstance(msg.change, ArrayChange) and Policy.NEEDS_IDLE in policy_of(msg.change):
+                self._node.keeper.repairs.defer(msg.change.array)
             self._node.commits.propose(ask)
             if isinstance(msg.change, FailMember):
                 self._node.rounds.give_way(msg.change.array)

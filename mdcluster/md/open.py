@@ -7,12 +7,15 @@ from pathlib import Path
 
 from mdcluster.config.errors import ConfigError
 from mdcluster.config.settings import Settings
+from mdcluster.core.model import Life
 from mdcluster.md.driver import DriverError, GateCheck, Identity, MdDriver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """Drawn by the kernel at each boot (random(4))."""
+_VERSION_AT = 14
+"""Where the text of a UUID has its version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +52,21 @@ def open_md(
         alone=alone,
         before_write=before_write,
     )
-    return Md(driver, str(uuid.uuid4()))
+    return Md(driver, _embedded_boot_id())
+
+
+def _embedded_boot_id() -> str:
+    """A random UUID of version 8. Those of a kernel have version 4."""
+    text = str(uuid.uuid4())
+    return f"{text[:_VERSION_AT]}8{text[_VERSION_AT + 1 :]}"
+
+
+def may_lose_bits(life: Life) -> bool:
+    """Whether the life may have used the kernel driver, where writes overtake their bitmap bits.
+
+    Its boot id tells, because a writer has to know this of a host that it never heard from.
+    """
+    return life.boot_id[_VERSION_AT : _VERSION_AT + 1] != "8"
 
 
 def _open_kernel(settings: Settings, gate_check: GateCheck) -> Md:

@@ -117,6 +117,12 @@ def _member(member: Member | None) -> str:
     return f"{word}, role {member.role}" if member.role >= 0 else word
 
 
+def _crash_repair(state: ArrayState) -> str:
+    if state.repair_sectors is None:
+        return "none"
+    return "running" if state.sync and state.sync.background else "pending"
+
+
 def _array_differences(before: ArrayState | None, after: ArrayState, names: Names) -> Iterator[str]:
     figures: dict[str, Figure] = {
         "raid devices": lambda s: s.raid_disks,
@@ -125,10 +131,13 @@ def _array_differences(before: ArrayState | None, after: ArrayState, names: Name
         "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
         "writable": lambda s: "no" if s.readonly else "yes",
         "paused": lambda s: "yes" if s.paused_s else "no",
-        "sync": lambda s: s.sync.kind.value if s.sync else "none",
+        "sync": lambda s: s.sync.kind.value if s.sync and not s.sync.background else "none",
     }
     for what, figure in figures.items():
         yield from _figure(what, figure, before, after)
+    if before is not None:
+        yield from _figure("crash repair", _crash_repair, before, after)
+        yield from _figure("block size", lambda s: s.block_bytes, before, after)
     if before is not None or after.exclusive:
         yield from _figure("exclusive", lambda s: "yes" if s.exclusive else "no", before, after)
     if before is not None or not after.writes_bitmap:

@@ -228,7 +228,7 @@ def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]
         return
     if isinstance(change, SetSize) and isinstance(outlook.before, ArrayState):
         yield from _of_size(outlook.before, after)
-    kind = after.sync.kind if after.sync else needs_sync(after)
+    kind = after.sync.kind if after.sync and not after.sync.background else needs_sync(after)
     if kind is not None and after.running and after.still:
         yield f"{kind.value} waits until the array is neither paused nor read-only"
     elif kind is not None and after.running and after.exclusive:

@@ -52,6 +52,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
     SyncKind,
+    SyncPass,
 )
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
@@ -368,6 +369,8 @@ def _detail(
         readonly=state.readonly,
         paused_s=state.paused_s,
         last_check=_last_check(state),
+        crash_repair=_crash_repair(view, state, speeds),
+        block_bytes=state.block_bytes,
         snapshot=snapshot_info(view, state),
         exclusive=state.exclusive,
         nbd_uri=_nbd_uri(state, here.statuses.get(state.uuid)),
@@ -386,7 +389,9 @@ def snapshot_info(view: NodeView, state: ArrayState) -> SnapshotInfo | None:
         created_s=snapshot.created_s,
         ready=snapshot.ready,
         pause_ms=snapshot.pause_ms,
-        by_bitmap=any(m.by_bitmap for m in state.members if state.is_split(m.device)),
+        by_bitmap=any(
+            m.by_bitmap and not m.full_recovery for m in state.members if state.is_split(m.device)
+        ),
         readers=tuple(sorted(names.get(node, node) for node in snapshot.readers)),
     )
 
@@ -514,11 +519,24 @@ def _bitmap(state: ArrayState) -> BitmapInfo | None:
 def sync_info(view: NodeView, state: ArrayState, speeds: Speeds) -> SyncInfo | None:
     """The pass under way, or the one due; the writer knows its position best."""
     pass_, end = state.sync, end_sectors(state)
-    if pass_ is None:
+    if pass_ is None or pass_.background:
         due = needs_sync(state)
         if due is None:
             return None
         return SyncInfo(SyncWord(due.value), SyncState.PENDING, _due_from(state, due), end)
+    return _pass_info(view, state, pass_, speeds)
+
+
+def _crash_repair(view: NodeView, state: ArrayState, speeds: Speeds) -> SyncInfo | None:
+    if state.repair_sectors is None:
+        return None
+    if state.sync is not None and state.sync.background:
+        return _pass_info(view, state, state.sync, speeds)
+    return SyncInfo(SyncWord.REPAIR, SyncState.PENDING, state.repair_sectors, end_sectors(state))
+
+
+def _pass_info(view: NodeView, state: ArrayState, pass_: SyncPass, speeds: Speeds) -> SyncInfo:
+    end = end_sectors(state)
     complete = {array: done for array, done, _ in view.passes}.get(state.uuid, 0)
     position = min(max(pass_.position_sectors, complete), end)
     speed_kib = speeds.kib_per_s(state.uuid, pass_.serial)

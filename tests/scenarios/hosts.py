@@ -130,6 +130,7 @@ class Host(Md):
             inherited=inherited,
             outlives=self.outlives,
         )
+        self.core.env.may_lose_bits = lambda _: self.world.overtaking
         self.take(self.core.start())
         self.world.host_up(self)
         for array, device in self.still_blocked():

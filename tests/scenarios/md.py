@@ -208,7 +208,8 @@ class Md(Peer):
 
     def _start_sync(self, effect: fx.StartSync, problem: str) -> None:
         state = self.md.get(effect.array)
-        by_position = effect.kind is SyncKind.RECOVER or (state and not state.writes_bitmap)
+        by_position = effect.kind in (SyncKind.RECOVER, *LOOKING)
+        by_position = by_position or (state and not state.writes_bitmap)
         position = effect.position_sectors if by_position else 0
         self.syncing[effect.array] = (effect.kind, position)
 

@@ -7,6 +7,7 @@ from mdcluster.core.events import (
     ArrayAdopted,
     FenceAcked,
     Fenced,
+    LimitsChanged,
     MemberFailed,
     PeerWaived,
     Preempted,
@@ -237,6 +238,14 @@ class Nature:
         """auto-re-add 1000: the running daemons have this policy, with this first delay."""
         for name in self.hosts:
             self._live(name).core.keeper.re_adder.delay_ms = int(delay_ms)
+
+    def do_overtaking(self):
+        """Writes may overtake their bitmap bits on every host, as with the kernel driver."""
+        self.world.overtaking = True
+
+    def do_no_repair(self, name):
+        """no-repair a: this running daemon has repair_after_crash switched off."""
+        self._live(name).event(LimitsChanged(m.SyncLimits(repair_after_crash=False)))
 
     def do_reservations(self, *names: str) -> None:
         """reservations a b: these running daemons fence by reservations."""

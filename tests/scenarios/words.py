@@ -90,6 +90,10 @@ def entry_state(x: ArrayState | ClusterState) -> list[str]:
         out.append(f"bitmap {x.bitmap}")
     if x.resync_sectors is not None:
         out.append(f"not known to be equal from {at(x.resync_sectors)}")
+    if x.repair_sectors is not None:
+        out.append(f"repair due from {at(x.repair_sectors)}")
+    if x.block_bytes != 512:
+        out.append(f"blocks of {x.block_bytes}")
     if x.sync is not None:
         out.append(f"{x.sync.kind} {x.sync.serial} at {at(x.sync.position_sectors)}")
     if x.former_sectors is not None:

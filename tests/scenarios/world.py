@@ -95,6 +95,7 @@ class World:
         self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # slot -> dirty chunks
         self.timing = short()
         self.differing: dict[ArrayId, set[int]] = {}  # chunks, and no bit says so
+        self.overtaking = False  # a crash may lose bits
         self.fence_works: set[Life] = set()
         self.agent_run_ms: dict[str, int] = {}  # how long its next run takes
         self.agent_works: dict[str, bool] = {}  # by name of the host; none: there is no agent

@@ -36,6 +36,7 @@ from mdcluster.core.rules.forks import is_forked
 from tests.sim import exclusive, readding
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, Disk
 from tests.sim.layout import layout_of, size_blocks
+from tests.sim.overtaking import Overtaking
 from tests.sim.splitting import Snapshots
 
 if TYPE_CHECKING:
@@ -57,6 +58,7 @@ class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
         self.snapshots = Snapshots(world)
+        self.overtaking = Overtaking(world)
         self.seen: dict[tuple[str, Stamp], Entry] = {}
         self.newest_seen: dict[str, Entry] = {}
         self.applied_newest: dict[str, Entry] = {}  # by some md
@@ -319,6 +321,7 @@ class Checkers:
         self.world.assembler.committed(entry)
         self.world.workload.committed(entry, newest)
         self.snapshots.committed(entry.state)
+        self.overtaking.committed(entry.state)
         self._no_fork(entry)
         self.committed_newest[entry.key] = entry
         last = self.cluster_history[-1] if self.cluster_history else None
@@ -385,6 +388,7 @@ class Checkers:
 
     def host_died(self, host: Host) -> None:
         self.world.load["deaths"] += 1
+        self.overtaking.host_died(host)
 
     # --- (5) failed members ----------------------------------------------------------------
 
@@ -428,7 +432,8 @@ class Checkers:
             self.lagging_seen[where] = (value, leg)
         elif array.pinned and first:
             seen, source = self.pinned_seen.get(where, (0, leg.device))
-            if 0 < value < seen and source in array.readable():
+            stable = source == leg.device or not self.overtaking.may_change(*where)
+            if 0 < value < seen and source in array.readable() and stable:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
             self.pinned_seen[where] = (value, leg.device)
 
@@ -680,7 +685,7 @@ class Checkers:
                 bits |= mask
         if state.resync_sectors is not None:
             copies = copies[: layout_of(state).blocks_below(state.resync_sectors)]
-        excused = self._under_way(state)
+        excused = self._under_way(state) | self.overtaking.unrepaired(state)
         for block, values in enumerate(copies):
             if not bits >> block & 1 and block not in excused and len({*values.values()}) > 1:
                 self.fail(f"(6) block {block} differs with no bit set: {values}")

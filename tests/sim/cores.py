@@ -44,4 +44,5 @@ def node_core(host: Host) -> Node:
         outlives=host.outlives,
     )
     node.keeper.re_adder.delay_ms = quirks.re_add_delay_ms
+    node.env.may_lose_bits = lambda _: host.world.check.overtaking.on
     return node

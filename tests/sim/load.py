@@ -11,6 +11,8 @@ FAULTS_AND_WORK = {
     "messages lost": 5.0,
     "windows": 4.0,
     "blocks_compared": 1.0,
+    "bits overtaken": 0.1,
+    "blocks unequal without a bit": 0.004,
     "members replaced": 0.05,
     "sizes_grown": 0.05,
     "sizes_shrunk": 0.05,

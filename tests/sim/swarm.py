@@ -56,6 +56,7 @@ class Mix:
     timing: Timing = SIM_TIMING
     quirks: Quirks = field(default_factory=Quirks)
     dry_runs: bool = False
+    overtaking: bool = False  # a crash loses the newest bits
     script: Callable[[Run], None] | None = None
     setup: Callable[[Run], None] | None = None  # before the first host starts
 
@@ -118,6 +119,9 @@ def random_mix(seed: int) -> Mix:
     mix.bitmap = "toggle_bitmap" not in admin or late_rng.random() < 0.7
     mix.faults += ("store_slow",) * (late_rng.random() < SLOW_STORES)
     quirks.stalls = late_rng.random() < 0.5
+    mix.overtaking = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
+    if mix.overtaking:
+        mix.quiet_us += 30 * SECOND_US  # the writer role visits the nodes of each array once more
     return mix
 
 
@@ -145,6 +149,7 @@ class Run:
         self.world.workload.dry_runs = self.mix.dry_runs
         self.world.workload.bitmap = self.mix.bitmap
         self.world.fence_by_hand = self.mix.fence_by_hand
+        self.world.check.overtaking.on = self.mix.overtaking
         self.rng = self.world.rng
         self.faults = Faults(self.world, self.boot)
         self._people()
@@ -312,6 +317,8 @@ class Run:
         waits = [f"{uuid} is still"] if state.still else []
         if state.sync is not None or state.resync_sectors is not None:
             waits.append(f"{uuid} resyncs: {state.sync}, {state.resync_sectors}")
+        if state.repair_sectors is not None:
+            waits.append(f"{uuid} is to be repaired from {state.repair_sectors}")
         if state.former_sectors is not None:
             waits.append(f"{uuid} has two sizes: {state.former_sectors}, {state.size_sectors}")
         if any(slot.dirty for slot in state.slots):

@@ -29,7 +29,8 @@ def test_planted_bug_is_caught(name: str) -> None:
 
 AUTOMATIC = (
     "JoinRunner LeaveRunner EndLife Checkpoint EndSync MarkMembers SettleSize SettleBitmap "
-    "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver"
+    "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver "
+    "CancelRepair RaiseBlockSize"
 )
 """Changes that the cluster proposes by itself, or never commits."""
 

@@ -46,6 +46,7 @@ from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules import capacity
 from mdcluster.core.rules.adoption import EVENTS_MAX
 from mdcluster.core.rules.arrays import Refused, apply_change, has_bits_of_others
+from mdcluster.core.rules.crash_repair import is_repairing
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.exclusive import start_refusal
 from mdcluster.core.rules.forks import is_switch
@@ -172,7 +173,7 @@ class Evaluation:
         before = (step for step in first if isinstance(step, ArrayChange))
         endings = self._endings(state)
         for step in (*self._checkpoints(state, (*endings, change)), *endings, *before):
-            result = apply_change(state, step, others=others, projected=projected)
+            result = apply_change(state, self._judged(step), others=others, projected=projected)
             if isinstance(result, Refused):
                 return result
             state = result
@@ -180,12 +181,20 @@ class Evaluation:
             return Refused(why)
         return apply_change(
             state,
-            _widened(change, state, cluster),
+            _widened(self._judged(change), state, cluster),
             others=others,
             runners=runners,
             force=force,
             projected=projected,
         )
+
+    def _judged(self, change: ArrayChange) -> ArrayChange:
+        """The end of a life says whether its bitmap is complete, if every node can store that."""
+        if not isinstance(change, EndLife) or not self._env.may_lose_bits(change.life):
+            return change
+        cluster = state_of(self._tracks()[CLUSTER_KEY])
+        assert isinstance(cluster, ClusterState)
+        return replace(change, lost_bits=cluster.level >= 5)
 
     def refusal(self, track: Track, ask: Ask) -> str:
         result = self.evaluate(track, ask, ())
@@ -252,6 +261,7 @@ class Evaluation:
             or _between_sizes(state, change)
             or _bitmap_pending(state, change)
             or _among_bits(state, change)
+            or _during_repair(state, change)
         )
 
     def _unheard(self, state: ArrayState | None, change: Change) -> str:
@@ -417,6 +427,13 @@ def _among_bits(state: ArrayState | None, change: Change) -> str:
     if not stills or state is None or not has_bits_of_others(state):
         return ""
     return f"{state.name}: waiting for the bitmap resync that follows a node failure"
+
+
+def _during_repair(state: ArrayState | None, change: Change) -> str:
+    """The keeper interrupts it in a commit of its own: md has to be idle before this one."""
+    if state is None or not is_repairing(state) or Policy.NEEDS_IDLE not in policy_of(change):
+        return ""
+    return f"{state.name}: interrupting the background repair"
 
 
 def state_of(track: Track) -> ArrayState | ClusterState | None:

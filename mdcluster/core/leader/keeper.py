@@ -25,8 +25,9 @@ from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.preparing import Missing
 from mdcluster.core.leader.readding import ReAdder
+from mdcluster.core.leader.repairing import RepairScheduler
 from mdcluster.core.leader.resync import Pass
-from mdcluster.core.leader.sync_order import TURN_MS, better_writers
+from mdcluster.core.leader.sync_order import TURN_MS, better_writers, due_sync
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.leader.windows import resume_point
 from mdcluster.core.ledger import Ledger, is_quorum
@@ -112,6 +113,7 @@ class Keeper:
         self._holds = holds
         self._moves_alone = moves_alone
         self.re_adder = ReAdder(env)
+        self.repairs = RepairScheduler(env)
         self.passes: dict[ArrayId, Pass] = {}
         self.leftovers: dict[ArrayId, Announcer] = {}  # holds without a pass that lets them go
         self._resting: dict[ArrayId, Callable[[], None]] = {}  # what waits for a pass to rest
@@ -215,6 +217,7 @@ class Keeper:
             and state.active == bool(state.running)
             and (state.sync, state.former_sectors, needs_sync(state)) == (None, None, None)
             and state.bitmap is not BitmapMode.PENDING
+            and state.repair_sectors is None
             and set(state.running) == {life for life in able if state.is_started_on(life.node)}
             and self._all_answered(state)
         )
@@ -254,9 +257,13 @@ class Keeper:
             return
         if state.snapshot is not None and state.is_splitting:
             self._commits.own(SettleSplit(state.uuid, state.snapshot.uuid))
-        kind = needs_sync(state)
-        if not self._replica.runs(state):
-            if (kind is not None and not state.still) or state.sync is not None:
+        kind, runs_here = needs_sync(state), self._replica.runs(state)
+        enabled = self._limits.repair_after_crash
+        if step := self.repairs.next_step(state, runs_here=runs_here, enabled=enabled):
+            self._commits.own(step)
+            return
+        if not runs_here:
+            if due_sync(state) is not None:
                 self._hand_over_to_a_runner(state)
             return
         if state.sync is None and kind is not None and state.active and not state.still:

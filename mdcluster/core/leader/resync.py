@@ -11,7 +11,8 @@ Rules of this file:
 * Complete means copied and flushed, all that was planned; checkpoints and what followers are
   told never exceed it. Nothing is left out but what the bitmap says is clean.
 * Before md copies by a bitmap (it then ignores positions) the bits are set, durable: those of
-  [complete, end) for a resync, those of other slots for dead lives and re-added members.
+  [complete, end) for a resync and after lost bits, those of other slots for dead lives and re-added
+  members.
 * While a member may still be re-added, every recovery first merges all slots into the writer's,
   even a full recovery. The recovered member may outlive all others, and a node that was stopped
   when it was attached has not written its slot there (docs/adr/0021).
@@ -138,7 +139,7 @@ class Pass:
         self._copying: tuple[int, int] | None = None
         self._clean_to = 0  # nothing is dirty between complete and here
         self._due_ms = 0  # no new window before
-        self._pace = Pace(env, limits)
+        self._pace = Pace(env, limits, background=sync.background)
         self._activity = Activity()
         self._started = False
         self._stopping = 0  # StopSync effects not yet answered
@@ -221,6 +222,8 @@ class Pass:
             ends = "each of these nodes has suspended writes to the window or is fenced"
             return self._wait(Cause.HOLDS, text, ends, self._holds.awaited)
         if self._phase is Phase.RUNNING and self._env.now_ms < self._due_ms:
+            if self._pace.background and not self._hold_tries:
+                return None  # nobody waits for it
             text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
             return self._wait(Cause.PACE, text, "the pause is over")
         words = {
@@ -394,12 +397,12 @@ class Pass:
         lo = self._bits_from = max(self._complete, self._bits_from)
         if not self._state.writes_bitmap:
             self._start()  # md then copies by position
-        elif lo < self._end and self.kind is SyncKind.RESYNC and not self._bits_set:
+        elif lo < self._end and self._marks_all and not self._bits_set:
             self._bits_asked += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
         elif self._by_bitmap or self._hands_on_bits:
             self._bits_asked += 1
-            self._bits_set = True
+            self._bits_set = self._marks_all
             self._env.emit(MergeBits(self.array, self.serial, self._to_merge))
         else:
             self._start()
@@ -411,6 +414,14 @@ class Pass:
             return bool(self._dirty)
         members = [m for m in self._state.members if m.state is MemberState.RECOVERING]
         return all(m.by_bitmap for m in members)
+
+    @property
+    def _marks_all(self) -> bool:
+        """Whether everything has to be copied although md goes by its bitmap."""
+        if self.kind is not SyncKind.RECOVER:
+            return self.kind is SyncKind.RESYNC
+        members = [m for m in self._state.members if m.state is MemberState.RECOVERING]
+        return self._by_bitmap and any(m.full_recovery for m in members)
 
     @property
     def _hands_on_bits(self) -> bool:
@@ -433,7 +444,7 @@ class Pass:
         if event.problem:
             self._put_off(f"cannot update the bitmap: {event.problem}")
             return
-        if self.kind is SyncKind.RESYNC and self._dirty and not self._bits_set:
+        if self._marks_all and self._by_bitmap and not self._bits_set:
             self._bits_set = True
             self._set_bits()
             return

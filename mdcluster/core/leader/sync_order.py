@@ -7,6 +7,7 @@ more urgent than all it would interrupt, so the role never bounces. Equally urge
 from collections.abc import Iterable
 
 from mdcluster.core.model import ArrayState, NodeId, SyncKind
+from mdcluster.core.rules.crash_repair import is_repairing, may_repair
 from mdcluster.core.rules.geometry import needs_sync
 
 TURN_MS = 600_000
@@ -14,18 +15,26 @@ TURN_MS = 600_000
 
 _URGENCY = {
     None: 0,
-    SyncKind.CHECK: 1,
-    SyncKind.REPAIR: 1,
-    SyncKind.RESYNC: 2,
-    SyncKind.RECOVER: 3,
-    SyncKind.BITMAP: 4,  # short, and no recovery can begin before it
+    SyncKind.CHECK: 2,
+    SyncKind.REPAIR: 2,
+    SyncKind.RESYNC: 3,
+    SyncKind.RECOVER: 4,
+    SyncKind.BITMAP: 5,  # short, and no recovery can begin before it
 }
+_BACKGROUND = 1
+"""The urgency of the repair after a crash."""
 
 
 def due_sync(state: ArrayState) -> SyncKind | None:
     if state.sync is not None:
         return state.sync.kind
+    if may_repair(state):
+        return SyncKind.REPAIR
     return None if state.still else needs_sync(state)
+
+
+def _urgency(state: ArrayState) -> int:
+    return _BACKGROUND if is_repairing(state) or may_repair(state) else _URGENCY[due_sync(state)]
 
 
 def better_writers(
@@ -33,9 +42,9 @@ def better_writers(
 ) -> set[NodeId]:
     """The best of `others` to take the role now; empty if the writer should keep it."""
     due = [
-        (_URGENCY[kind], {life.node for life in state.running})
+        (rank, {life.node for life in state.running})
         for state in states
-        if (kind := due_sync(state))
+        if (rank := _urgency(state))
     ]
 
     def only_on(node: NodeId, other: NodeId) -> int:

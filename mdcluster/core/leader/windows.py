@@ -28,6 +28,9 @@ SPARSE_SECTORS = 16 * 2048
 """A mostly clean window counts as this large at most: the next one may be dirty throughout."""
 LIMITED_WINDOW_MS = 250
 """With a speed limit, a window covers about this much time: a larger one gains no speed."""
+BUSY_PAUSE_FACTOR = 4
+"""While applications write, a background pass pauses so many times as long as a window took."""
+PAUSE_MAX_MS = 5_000
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
@@ -75,10 +78,13 @@ class Pace:
     as large as the one before it, and the median counts of what such pairs tell.
 
     While no node writes (`idle`), windows are much larger, so that this cost no longer matters.
+
+    A `background` pass leaves the disks to applications most of the time, and half of it even while
+    no node writes: reads are not counted.
     """
 
-    def __init__(self, env: Env, limits: SyncLimits) -> None:
-        self._env, self.limits = env, limits
+    def __init__(self, env: Env, limits: SyncLimits, *, background: bool = False) -> None:
+        self._env, self.limits, self.background = env, limits, background
         self.size_sectors = limits.window_start_sectors
         self.idle = False
         self._idle_sectors = 0
@@ -93,7 +99,7 @@ class Pace:
     @property
     def ahead(self) -> bool:
         """Whether the next window is announced while one is copied: at full speed only."""
-        return not self.limits.speed_max_kib
+        return not (self.limits.speed_max_kib or self.background)
 
     @property
     def _tries(self) -> bool:
@@ -146,7 +152,11 @@ class Pace:
                 self.size_sectors, sectors, now_ms - since_ms, self._target_ms(), self._bounds()
             )
         self._trials = {end for end in self._trials if end > hi}
-        return since_ms + pace_ms(sectors, self.limits.speed_max_kib)
+        due_ms = since_ms + pace_ms(sectors, self.limits.speed_max_kib)
+        if not self.background:
+            return due_ms
+        pause_ms = min(took_ms * (1 if self.idle else BUSY_PAUSE_FACTOR), PAUSE_MAX_MS)
+        return max(due_ms, now_ms + pause_ms)
 
     def _idle_window_ms(self) -> int:
         """Half of the time that a range is suspended: it is announced one window ahead."""

@@ -50,6 +50,7 @@ def must_pin(state: ArrayState, suspects: frozenset[NodeId]) -> bool:
     """Whether the members may differ somewhere, or a node that writes may be gone."""
     return (
         state.resync_sectors is not None
+        or state.repair_sectors is not None
         or any(slot.dirty for slot in state.slots)
         or (state.sync is not None and state.sync.kind is not SyncKind.RECOVER)
         or any(life.node in suspects for life in state.running)

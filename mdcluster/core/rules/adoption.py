@@ -103,6 +103,7 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
         removed=(),
         released=True,
         sync=None,
+        repair_sectors=None,
         readonly=False,
         paused_s=0,
     )

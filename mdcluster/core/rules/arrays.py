@@ -39,6 +39,7 @@ from mdcluster.core.model import (
     ArrayChange,
     ArrayState,
     BeginSync,
+    CancelRepair,
     Checkpoint,
     CreateArray,
     DeviceId,
@@ -52,6 +53,7 @@ from mdcluster.core.model import (
     MarkMembers,
     Member,
     MemberState,
+    RaiseBlockSize,
     ReAddMember,
     ReleaseArray,
     RemoveMember,
@@ -75,7 +77,7 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules import snapshots
+from mdcluster.core.rules import crash_repair, snapshots
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
@@ -155,7 +157,9 @@ def apply_change(
         result = why
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
-        result = refusal or _HANDLERS[type(change)](state, change, context)
+        interrupts = Policy.NEEDS_IDLE in policy_of(change)  # a dry run does not wait for that
+        idle = crash_repair.interrupt_repair(state) if interrupts else state
+        result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
         return Refused(result)
     if result is state:
@@ -211,6 +215,11 @@ def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -
     for life in displaced(state, change):
         state = _without_runner(state, life)
     return state if change.on == state.exclusive else replace(state, exclusive=change.on)
+
+
+def _raise_block_size(state: ArrayState, change: RaiseBlockSize, context: _Context) -> ArrayState:
+    larger = change.block_bytes > state.block_bytes
+    return replace(state, block_bytes=change.block_bytes) if larger else state
 
 
 # --- still ---------------------------------------------------------------------------------------
@@ -372,6 +381,8 @@ def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArraySta
         ended = replace(ended, sync=None)  # what the life was writing comes first
     if awaits_re_add(state):  # the node may not have applied that failure, and written only there
         ended = _keep_slots(ended)
+    if change.lost_bits:
+        ended = crash_repair.after_lost_bits(ended)
     return ended if _each_twice(state) else _without_bits(ended)
 
 
@@ -429,6 +440,7 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
         replacement=False,
         left_at=max(member.left_at, context.projected),
         io_error=change.io_error,
+        full_recovery=told and state.repair_sectors is not None,
     )
     if member.state is MemberState.IN_SYNC:
         state = recover_again(inherit(state, member))
@@ -555,6 +567,8 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
 def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState:
     """The member takes the role; a pass that began without it is over."""
     joined = replace(member, role=role, state=MemberState.RECOVERING, io_error=False)
+    if member.full_recovery:
+        joined = replace(joined, by_bitmap=False, full_recovery=False)
     return replace(state, sync=None).with_member(joined)
 
 
@@ -580,7 +594,8 @@ def _settle(state: ArrayState) -> ArrayState:
     state = settle_owners(state)
     if not state.running:
         state = settle_bitmap(settle_size(state))  # nobody has another one
-    return end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
+    state = end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
+    return crash_repair.settle_repair(state)
 
 
 def _take_over(state: ArrayState) -> ArrayState:
@@ -648,4 +663,6 @@ _HANDLERS: dict[type, Callable[[ArrayState, Any, _Context], ArrayState | str]] =
     SettleSize: lambda state, *_: settle_size(state),
     SetBitmap: lambda state, change, _: set_bitmap(state, change),
     SettleBitmap: lambda state, *_: settle_bitmap(state),
+    CancelRepair: lambda state, *_: crash_repair.cancel_repair(state),
+    RaiseBlockSize: _raise_block_size,
 }

@@ -10,6 +10,7 @@ Rules of this file:
   pass as well, which goes on afterwards where it was.
 * A check or a repair gives way: it ends, and is not begun again, as soon as a member fails,
   anything needs a pass, or nobody runs the array (md does the same). What it found stays.
+  The repair after a crash gives way too, but stays due: see crash_repair.py.
 """
 
 from dataclasses import replace
@@ -27,6 +28,7 @@ from mdcluster.core.model import (
     SyncPass,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.crash_repair import repaired_to
 from mdcluster.core.rules.geometry import end_sectors, may_look, needs_sync, redundant
 from mdcluster.core.rules.replacement import retire
 from mdcluster.core.rules.statecheck import MISMATCHED_MAX
@@ -56,7 +58,8 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
             f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still "
             "recovering; --wait for it",
         )
-    looks = 0 if may_look(state) else None
+    first = state.repair_sectors if change.background else 0
+    looks = first if may_look(state) else None
     starts = {
         SyncKind.BITMAP: 0 if any(slot.dirty for slot in state.slots) else None,
         SyncKind.RESYNC: state.resync_sectors,
@@ -68,9 +71,9 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if start is None:
         return prefixed(f"{state.name}: cannot start {change.kind}", _why_no_pass(state, change))
     serial = state.last_serial + 1
-    if change.kind in LOOKING:
+    if change.kind in LOOKING and not change.background:
         state = replace(state, mismatched_sectors=0)
-    sync = SyncPass(serial, change.kind, start, change.now_s)
+    sync = SyncPass(serial, change.kind, start, change.now_s, change.background)
     return replace(state, sync=sync, last_serial=serial)
 
 
@@ -109,7 +112,7 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
     if position == sync.position_sectors:
         return state
     moved = replace(
-        _with_mismatches(state, change.mismatched_sectors),
+        _with_mismatches(repaired_to(state, position), change.mismatched_sectors),
         sync=replace(sync, position_sectors=position),
     )
     if sync.kind is SyncKind.RESYNC:
@@ -128,6 +131,7 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
         return state
     if sync is None or sync.serial != change.serial:
         return f"{state.name}: cannot end sync {change.serial}, which is not running"
+    state = repaired_to(state, end_sectors(state))
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
     if sync.kind in LOOKING and sync.started_s:  # never at feature level 2
         result = CheckResult(sync.kind, sync.started_s, ended.mismatched_sectors)
@@ -146,6 +150,7 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
             recovery_sectors=0,
             by_bitmap=False,
             replacement=False,
+            full_recovery=False,
         )
         ended = ended.with_member(done)
     return ended
@@ -153,7 +158,7 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
 
 def _with_mismatches(state: ArrayState, found_sectors: int) -> ArrayState:
     """What a check or a repair has found; a new writer may not know all of it."""
-    if state.sync is None or state.sync.kind not in LOOKING:
+    if state.sync is None or state.sync.kind not in LOOKING or state.sync.background:
         return state
     known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_MAX))
     return replace(state, mismatched_sectors=known)

@@ -35,6 +35,8 @@ class Policy(Flag):
     """Leads to copying: refused while the array is paused or read-only."""
     ALLOWED_IF_RELEASED = auto()
     """Accepted for an array that is being given back to plain md."""
+    NEEDS_IDLE = auto()
+    """Refused during a sync, except for the repair after a crash, which is interrupted first."""
 
 
 def _pause(change: model.SetPaused) -> Policy:
@@ -52,7 +54,7 @@ def _fail(change: model.FailMember) -> Policy:
     return origin | Policy.ALLOWED_IF_RELEASED
 
 
-_RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.NEEDS_SYNC
+_RESHAPE: Final = Policy.RECORD_NOOP | Policy.NEEDS_APPLIED | Policy.NEEDS_SYNC | Policy.NEEDS_IDLE
 
 POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.CreateArray: Policy.NONE,
@@ -71,7 +73,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.JoinRunner: Policy.NONE,
     model.LeaveRunner: Policy.ALLOWED_IF_RELEASED,
     model.EndLife: Policy.ALLOWED_IF_RELEASED | Policy.SAVES_CHECKPOINT,
-    model.BeginSync: Policy.NEEDS_SYNC | Policy.NEEDS_SETTLED_SIZE,
+    model.BeginSync: Policy.NEEDS_SYNC | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
     model.Checkpoint: Policy.UNTRACKED,
     model.EndSync: Policy.NONE,
     model.StopLooking: Policy.RECORD_NOOP,
@@ -81,10 +83,12 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.SettleSize: Policy.NEEDS_APPLIED,
     model.SetBitmap: _RESHAPE | Policy.NEEDS_SETTLED_SIZE,
     model.SettleBitmap: Policy.NEEDS_APPLIED,
-    model.SplitMember: Policy.NEEDS_APPLIED | Policy.NEEDS_SETTLED_SIZE,
+    model.SplitMember: Policy.NEEDS_APPLIED | Policy.NEEDS_SETTLED_SIZE | Policy.NEEDS_IDLE,
     model.SettleSplit: Policy.NEEDS_APPLIED,
     model.SetSnapshotReader: Policy.RECORD_NOOP,
     model.ForgetSnapshot: Policy.NONE,
+    model.CancelRepair: Policy.UNTRACKED,
+    model.RaiseBlockSize: Policy.NONE,
     model.BindVoter: Policy.CHANGES_VOTERS,
     model.AddVoter: Policy.CHANGES_VOTERS,
     model.RemoveVoter: Policy.CHANGES_VOTERS,

@@ -158,4 +158,5 @@ def snapshot_array(state: ArrayState) -> ArrayState:
         next_number=state.next_number,
         slot_pages=state.slot_pages,
         bitmap=BitmapMode.NONE,
+        block_bytes=state.block_bytes,
     )

@@ -110,6 +110,10 @@ def _size_problems(state: ArrayState) -> Iterator[str]:
         yield f"component size {state.size_sectors} is not a multiple of the chunk size"
     if state.resync_sectors is not None and not 0 <= state.resync_sectors <= end_sectors(state):
         yield f"resync position {state.resync_sectors} lies outside of the array"
+    if state.repair_sectors is not None and not 0 <= state.repair_sectors < end_sectors(state):
+        yield f"repair position {state.repair_sectors} lies outside of the array"
+    if not _power_of_two(state.block_bytes, 512):
+        yield f"a block size of {state.block_bytes} bytes"
     if state.former_sectors is not None and not (
         0 < state.former_sectors <= SECTORS_MAX and state.former_sectors != state.size_sectors
     ):
@@ -257,6 +261,8 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
     }
     if premise[SyncKind.RECOVER] and sync.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
         yield f"a sync of kind {sync.kind} while a member recovers"
+    if sync.background and (sync.kind is not SyncKind.REPAIR or state.repair_sectors is None):
+        yield f"a background sync of kind {sync.kind} that no crash has made due"
     if not premise[sync.kind]:
         yield f"a sync of kind {sync.kind} that has nothing to do"
 

@@ -1,0 +1,46 @@
+"""When the writer runs the repair after a crash (`[resync] repair_after_crash`).
+
+One array is repaired at a time. A command that needs md to be idle interrupts the repair, which
+then waits until the command's proposer has had time to ask again.
+"""
+
+from mdcluster.core.env import Env
+from mdcluster.core.model import (
+    ArrayId,
+    ArrayState,
+    BeginSync,
+    CancelRepair,
+    StopLooking,
+    SyncKind,
+)
+from mdcluster.core.rules.crash_repair import is_repairing, may_repair
+
+
+class RepairScheduler:
+    """Schedules the repairs of all arrays."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._deferred_until_ms: dict[ArrayId, int] = {}
+        self._busy_until_ms = 0  # renewed while some array is being repaired
+
+    def defer(self, array: ArrayId) -> None:
+        now_ms = self._env.now_ms
+        waiting = {key: at for key, at in self._deferred_until_ms.items() if at > now_ms}
+        self._deferred_until_ms = waiting | {array: now_ms + 2 * self._env.timing.retry_max_ms}
+
+    def next_step(
+        self, state: ArrayState, *, runs_here: bool, enabled: bool
+    ) -> BeginSync | StopLooking | CancelRepair | None:
+        """The proposal that is due for an array with no other change pending."""
+        if state.repair_sectors is None:
+            return None
+        if not enabled:
+            return CancelRepair(state.uuid)
+        now_ms = self._env.now_ms
+        if now_ms < self._deferred_until_ms.get(state.uuid, 0):
+            return StopLooking(state.uuid) if is_repairing(state) else None
+        begins = runs_here and may_repair(state) and now_ms >= self._busy_until_ms
+        if begins or (runs_here and is_repairing(state)):
+            self._busy_until_ms = now_ms + 4 * self._env.timing.heartbeat_ms
+        return BeginSync(state.uuid, SyncKind.REPAIR, background=True) if begins else None

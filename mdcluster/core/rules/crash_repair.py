@@ -1,0 +1,63 @@
+"""The repair that follows the crash of a host with the kernel driver. Pure.
+
+md can send a write to the members before its bitmap bit is on disk (docs/adr/0025). So:
+
+* Members in sync may differ anywhere, in writes that were never acknowledged. A repair of the whole
+  array is due (`ArrayState.repair_sectors`). It runs when nothing else does, and any repair counts.
+* A member that was out, or recovering by the bitmap, may lack an acknowledged write that has no
+  bit. One that fails while the repair is due may differ without a bit. Both get a full recovery.
+"""
+
+from dataclasses import replace
+
+from mdcluster.core.model import ArrayState, Member, MemberState, SyncKind
+from mdcluster.core.rules.geometry import end_sectors, may_look, redundant
+
+
+def after_lost_bits(state: ArrayState) -> ArrayState:
+    """The state after a crash that may have lost bitmap bits."""
+    return replace(
+        state,
+        repair_sectors=0,
+        members=tuple(map(_distrust_bits, state.members)),
+        removed=tuple(map(_distrust_bits, state.removed)),
+    )
+
+
+def _distrust_bits(member: Member) -> Member:
+    return replace(member, full_recovery=True, recovery_sectors=0) if member.by_bitmap else member
+
+
+def is_repairing(state: ArrayState) -> bool:
+    return state.sync is not None and state.sync.background
+
+
+def may_repair(state: ArrayState) -> bool:
+    """Whether the repair is due, and nothing else has to come first."""
+    return state.sync is None and state.repair_sectors is not None and may_look(state)
+
+
+def repaired_to(state: ArrayState, position_sectors: int) -> ArrayState:
+    """The running pass is complete below this position."""
+    if state.repair_sectors is None or state.sync is None or state.sync.kind is not SyncKind.REPAIR:
+        return state
+    return replace(state, repair_sectors=max(state.repair_sectors, position_sectors))
+
+
+def interrupt_repair(state: ArrayState) -> ArrayState:
+    """It stays due, and continues from its checkpoint."""
+    return replace(state, sync=None) if is_repairing(state) else state
+
+
+def cancel_repair(state: ArrayState) -> ArrayState:
+    if state.repair_sectors is None:
+        return state
+    return replace(interrupt_repair(state), repair_sectors=None)
+
+
+def settle_repair(state: ArrayState) -> ArrayState:
+    """The repair is over at the end of the array, or when no second copy is left to differ."""
+    if state.repair_sectors is None:
+        return state
+    copies = redundant(state) or any(m.state is MemberState.RECOVERING for m in state.members)
+    return state if copies and state.repair_sectors < end_sectors(state) else cancel_repair(state)

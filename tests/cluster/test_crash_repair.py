@@ -1,0 +1,57 @@
+"""The repair after a crash, with real daemons that take every node for one of the kernel driver."""
+
+import json
+import sys
+
+import pytest
+
+from mdcluster.metadata.scan import read_member
+from tests.cluster.images import assert_identical
+from tests.cluster.proof import ProofDaemon
+from tests.cluster.test_upgrade import NEW, MixedCluster, ReleaseDaemon
+
+pytestmark = pytest.mark.cluster
+
+SLOW = "[resync]\nspeed_max_kib = 512\nwindow_min_kib = 64\nwindow_max_kib = 64\n"
+AS_KERNEL = (
+    "from mdcluster.daemon import main, service; service.may_lose_bits = lambda _: True; "
+    "raise SystemExit(main.main())"
+)
+
+
+def command(daemon, *options):
+    return [sys.executable, "-c", AS_KERNEL, *super(ProofDaemon, daemon).command(*options)[3:]]
+
+
+def test_it_yields_to_commands_and_survives_the_writer(tmp_path, monkeypatch):
+    monkeypatch.setattr(ReleaseDaemon, "command", command)
+    with MixedCluster(tmp_path, settings=SLOW) as cluster:
+        cluster.start_all()
+        images = [cluster.image(f"d{n}", 48) for n in range(2)]
+        cluster.mdcadm(NEW, "a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images)
+        cluster.mdcadm(NEW, "a", "--transfer", "a")
+        with open(images[1], "r+b") as image:  # a write that has overtaken its bit
+            image.seek(read_member(str(images[1])).superblock.data_offset_sectors * 512 + (9 << 20))
+            image.write(b"torn" * 1024)
+        cluster["c"].kill()
+        cluster["c"].start()
+
+        def position():
+            repair = cluster.detail("r").crash_repair
+            return repair.position_sectors if repair and repair.state == "running" else 0
+
+        cluster.until(position, "the repair moves")
+        assert "Crash Repair : running" in cluster.mdcadm(NEW, "b", "-D", "--test", "/dev/md/r")
+        (shown,) = json.loads(cluster.mdcadm(NEW, "b", "-D", "--json", "/dev/md/r"))["arrays"]
+        assert (shown["sync"], shown["crash_repair"]["kind"]) == (None, "repair")
+        cluster.mdcadm(NEW, "b", "--wait", "/dev/md/r", code=1)
+        cluster.mdcadm(NEW, "b", "--grow", "/dev/md/r", "--size=12M")
+        cluster.mdcadm(NEW, "b", "--transfer", "b")
+        cluster.until(position, "it continues on the next writer")
+        for name, daemon in cluster.daemons.items():
+            daemon.config.write_text(daemon.config.read_text().replace(SLOW, ""))
+            cluster.mdcadm(NEW, name, "--reload")
+        cluster.until(lambda: cluster.detail("r").crash_repair is None, "the repair ends")
+        assert cluster.detail("r").mismatched_sectors == 0
+        cluster.stop_array("r")
+        assert_identical(images)

@@ -1,0 +1,120 @@
+"""Writes that overtake their bitmap bit, as with the kernel's md: the fault, and scenes for it.
+
+A crash loses the bits of all chunks that the host has written lately, which is more than a kernel
+does. Copies may then differ until the repair has passed them; nothing acknowledged may be missing.
+"""
+
+from mdcluster.core.model import ArrayState, FailMember, MemberState, ReAddMember
+from tests.sim.disks import BLOCKS
+from tests.sim.layout import layout_of
+
+
+class Overtaking:
+    def __init__(self, world):
+        self.world = world
+        self.on = False
+        self._unequal = {}  # (array UUID, dead life) -> blocks that differ without a bit
+        self._recovered = set()  # arrays in which a member has recovered with such blocks about
+
+    def host_died(self, host):
+        for array in host.md.arrays.values() if self.on else ():
+            if array.bitmap and self.world.rng.random() < 0.7:
+                self._lose(array, array.young_bits & ~array.sync_bits)
+
+    def _lose(self, array, bits):
+        for leg in array.legs:
+            leg.disk.bits[array.slot] &= ~bits
+        self.world.load["bits overtaken"] += 1
+        for block in range(BLOCKS):
+            if bits >> block & 1 and len({x.disk.data[block] for x in array.holders(block)}) > 1:
+                self._unequal.setdefault((array.uuid, array.host.life), set()).add(block)
+                self.world.load["blocks unequal without a bit"] += 1
+
+    def committed(self, state):
+        if not isinstance(state, ArrayState):
+            return
+        blocks = self._blocks(state.uuid)
+        if blocks and any(m.state is MemberState.RECOVERING for m in state.members):
+            self._recovered.add(state.uuid)
+        for block in blocks if state.released else ():  # the manual: repair it under plain md
+            copies = self.world.check.copies(state)
+            devices = list(copies[block]) if block < len(copies) else []
+            for device in devices[1:]:
+                self.world.disk_of(device).data[block] = copies[block][devices[0]]
+
+    def _blocks(self, uuid):
+        return {b for (array, _), blocks in self._unequal.items() if array == uuid for b in blocks}
+
+    def unrepaired(self, state):
+        """The blocks that may still differ in this state."""
+        due = state.repair_sectors
+        first = BLOCKS if due is None else layout_of(state).blocks_below(due)
+        return {
+            block
+            for (uuid, life), blocks in self._unequal.items()
+            for block in blocks
+            if uuid == state.uuid and (life in state.running or block >= first)
+        }
+
+    def may_change(self, uuid, block):
+        """A recovered member that is read first shows its own version of an unfinished write."""
+        return uuid in self._recovered and block in self._blocks(uuid)
+
+
+def _crash_in_a_write(run, then=lambda: None):
+    """The next host that has written one copy of a block, and not yet another, loses its power."""
+    world = run.world
+    for host in world.hosts:
+        arrays = host.md.arrays.values() if host.md_up else ()
+        if any(write.landed and write.pending for array in arrays for write in array.in_flight):
+            host.crash(power=True)
+            world.after_us(500_000, run.boot, host)
+            world.workload.io_until_us = 0  # no later write makes the copies equal
+            then()
+            return
+    world.after_us(300, _crash_in_a_write, run, then)
+
+
+def crashes(run):
+    _crash_in_a_write(run)
+
+
+def crashes_while_a_member_is_out(run):
+    world, state = run.world, run.world.workload.array()
+    device = state.in_sync[-1].device
+    world.workload.wish(FailMember(state.uuid, device, "told to"))
+    world.after_us(200_000, _crash_in_a_write, run)
+    world.after_us(3_500_000, world.workload.wish, ReAddMember(state.uuid, device, ""))
+
+
+def crashes_as_a_member_returns(run):
+    """The host has agreed to the re-add, but dies before it has applied it."""
+    world, state = run.world, run.world.workload.array()
+    device = state.in_sync[-1].device
+    world.workload.wish(FailMember(state.uuid, device, "told to"))
+
+    def crash_at_the_commit():
+        newest = world.check.newest_seen[state.uuid].state
+        if newest.member(device).state is MemberState.RECOVERING:
+            next(host for host in world.hosts if not host.gate_open()).crash(power=True)
+        elif run.trouble:
+            world.after_us(100, crash_at_the_commit)
+
+    world.after_us(200_000, world.workload.wish, ReAddMember(state.uuid, device, ""))
+    world.after_us(200_000, crash_at_the_commit)
+
+
+def member_fails_before_the_repair(run):
+    """It is away while the other two are repaired."""
+    world, state = run.world, run.world.workload.array()
+    device = run.rng.choice(state.in_sync).device
+
+    def fail():
+        now = world.array(state.uuid)
+        if now.repair_sectors is not None and not any(slot.dirty for slot in now.slots):
+            world.workload.wish(FailMember(state.uuid, device, "told to"))
+            world.after_us(3_000_000, world.workload.wish, ReAddMember(state.uuid, device, ""))
+        elif run.trouble:
+            world.after_us(1_000, fail)
+
+    _crash_in_a_write(run, fail)
