@@ -27,6 +27,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
 from tests.blocks import BLOCK_BYTES, ContentError, decode_block, encode_block, torn
+from tests.vm.cluster import aio
 
 PORT = 4711
 SAVE_S = 0.25
@@ -40,6 +41,7 @@ class Orders:
 
     numbers: of all blocks; block i belongs to node i % nodes. known: where what is acknowledged
     is saved. life: differs from that of every earlier run, and grows; versions start above it.
+    fua: write as databases do, by asynchronous I/O with forced unit access.
     """
 
     device: str
@@ -53,6 +55,7 @@ class Orders:
     pause_ms: int = 4
     read_only: bool = False
     write_only: bool = False
+    fua: bool = False
 
 
 @dataclass(slots=True)
@@ -153,12 +156,13 @@ class Clients:
             version = orders.life << 24
             with mmap.mmap(-1, BLOCK_BYTES) as buffer:
                 file = os.open(orders.device, os.O_WRONLY | os.O_DIRECT)
+                write = aio.Context(1).write_fua if orders.fua else os.pwrite
                 while not self._end.wait(orders.pause_ms / 1000):
                     index, version = rng.choice(mine), version + 1
                     at = orders.numbers[index]
                     buffer[:] = encode_block(orders.node, at, version)
                     began_s = self._begin(f"write of block {at}")
-                    os.pwritev(file, [buffer], at * BLOCK_BYTES)
+                    write(file, buffer, at * BLOCK_BYTES)
                     self._known[index] = version
                     self._tell(index, version)
                     tally = self._tally

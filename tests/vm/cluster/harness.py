@@ -61,9 +61,14 @@ class VmCluster:
         policy: str = "fail",
         stop: str = "",
         watchdog_ms: int = 0,
+        driver: str = "",
     ) -> None:
-        """settings: more of mdcluster.toml. watchdog_ms: fenced by softdog, not by the agent."""
+        """settings: more of mdcluster.toml. driver: more lines for its table [driver].
+
+        watchdog_ms: fenced by softdog, not by the agent.
+        """
         self.lab = lab
+        self.driver = driver
         self._watchdog_ms = watchdog_ms
         self._settings = settings
         self._policy = policy
@@ -85,7 +90,7 @@ class VmCluster:
         guest.write_text("/etc/clusterips", "".join(lines))
         guest.write_text(
             "/etc/mdcluster.toml",
-            '[driver]\nkind = "kernel"\n'
+            f'[driver]\nkind = "kernel"\n{self.driver}'
             f'[timing]\n{spans}[policy]\nlocal_fault = "{self._policy}"\n{self._stop_line}'
             f'[log]\nformat = "json"\n{self._settings}{self._fencing()}',
         )

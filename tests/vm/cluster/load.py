@@ -48,6 +48,7 @@ class Load:
     names: tuple[str, ...] = ()
     """The guests that are to have clients; default: all."""
     write_only: bool = False
+    fua: bool = False
     tally: dict[str, dict[str, Any]] = field(default_factory=dict)
     """By guest: what its clients told last."""
     _running: dict[str, GuestProcess] = field(default_factory=dict)
@@ -84,6 +85,7 @@ class Load:
             "pause_ms": self.pause_ms,
             "read_only": read_only,
             "write_only": self.write_only,
+            "fua": self.fua,
         }
         guest.run(f"rm -f {STATUS}")
         command = ["nice", "-n", "10", "python", "-I", "-S", "-X", "faulthandler"]
