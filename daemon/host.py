@@ -5,10 +5,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from mdcluster.blockdev import attribute
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.fence import checks
 from mdcluster.fence.build import absent
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
+from mdcluster.md.kernel.gates import has_multipath
 from mdcluster.md.kernel.state import TESTED_KERNELS, kernel_version
 from mdcluster.members.look import candidates
 from mdcluster.members.places import PLACES, load_places
@@ -23,11 +25,30 @@ def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[st
     yield from absent(settings)
     yield from _fast_clock(settings.timing.drift_ppm)
     yield from _fencing(settings, settings_file)
+    if settings.driver.kind == "kernel":
+        yield from _error_gates(settings)
     if settings.driver.kind == "kernel" and kernel_version() not in TESTED_KERNELS:
         running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
         yield (
             f"Linux {running} is an untested kernel (tested: {', '.join(tested)}): run "
             "mdclusterd --self-test before this host writes to an array"
+        )
+
+
+def _error_gates(settings: Settings) -> Iterator[str]:
+    risk = "a failing path to a member can lose acknowledged writes"
+    timeout = ROOT / "sys/module/dm_multipath/parameters"
+    if not settings.driver.error_gate:
+        yield f"[driver] error_gate is off, so {risk}; remove that setting"
+    elif not has_multipath():
+        yield (
+            f"this kernel has no dm-multipath, so members get no error gates and {risk}; install "
+            "the modules dm-multipath and dm-round-robin, and restart the daemon"
+        )
+    elif attribute(timeout, "queue_if_no_path_timeout_secs") not in ("", "0"):
+        yield (
+            f"dm_multipath.queue_if_no_path_timeout_secs is set, so while the daemon is down {risk}"
+            "; set it to 0"
         )
 
 

@@ -257,6 +257,7 @@ class Service:
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
         node.env.may_lose_bits = may_lose_bits
+        node.commits.outages.retry_ms = settings.policy.path_retry_ms if md.gated else None
         if self._settings.policy.auto_re_add:
             node.keeper.re_adder.delay_ms = self._settings.policy.re_add_delay_ms
         settings = with_live_timing(settings, node)

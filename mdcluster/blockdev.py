@@ -5,6 +5,8 @@ import stat
 from pathlib import Path
 
 SYS = Path("/sys")
+GATE_PREFIX = "mdcluster-gate-"
+"""Of the device-mapper devices that the kernel driver puts between md and a member."""
 
 
 def sysfs_dir(path: str) -> Path | None:
@@ -26,6 +28,10 @@ def attribute(device: Path, name: str) -> str:
         return ""
 
 
+def is_gate(device: Path) -> bool:
+    return attribute(device, "dm/name").startswith(GATE_PREFIX)
+
+
 def disks_below(device: Path) -> list[Path]:
     """The whole disks under a partition or a device-mapper stack; a disk gives itself."""
     if attribute(device, "partition"):
@@ -45,8 +51,16 @@ def wwid(path: str) -> str:
 def command_timeout_ms(path: str) -> int:
     """The longest of its disks; 0 if none has one."""
     device = sysfs_dir(path)
-    values = [attribute(disk, "queue/io_timeout") for disk in disks_below(device)] if device else []
-    return max((int(value) for value in values if value.isdecimal()), default=0)
+    return max(map(_timeout_ms, disks_below(device) if device else ()), default=0)
+
+
+def _timeout_ms(disk: Path) -> int:
+    """A multipath NVMe namespace has no queue; its paths start with the module's value."""
+    own = attribute(disk, "queue/io_timeout")
+    if own.isdecimal():
+        return int(own)
+    default_s = attribute(SYS, "module/nvme_core/parameters/io_timeout")
+    return 1000 * int(default_s) if disk.name.startswith("nvme") and default_s.isdecimal() else 0
 
 
 def duplicate_advice(one: str, other: str) -> str:

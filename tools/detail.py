@@ -36,7 +36,7 @@ _STATES: Final = {
     MemberWord.SPARE: " spare",
     MemberWord.FAULTY: " faulty",
 }
-_UNUSABLE_HERE: Final = ("lease", "leaving", "left")
+_UNUSABLE_HERE: Final = ("lease", "leaving", "left", "path")
 """Causes of waits: a spectator's reads are blocked, or this node has given the array up."""
 
 

@@ -218,7 +218,7 @@ def _incremental(command: Command) -> bool:
 
 def _is_attached(device: str) -> bool:
     """Whether the device of this kernel's name is in an array of the cluster, gone or not."""
-    return any(f"dev-{device}" in _names(f"{SYS}/block/{a}/md") for a in _clusters_arrays())
+    return any(f"/dev/{device}" in _members(array) for array in _clusters_arrays())
 
 
 # --- arrays on this host ---------------------------------------------------------------------
@@ -276,7 +276,20 @@ def _clusters_arrays() -> list[str]:
 
 def _members(kernel: str) -> list[str]:
     names = _names(f"{SYS}/block/{kernel}/md")
-    return [f"/dev/{name.removeprefix('dev-')}" for name in names if name.startswith("dev-")]
+    devices = (name.removeprefix("dev-") for name in names if name.startswith("dev-"))
+    return [f"/dev/{member}" for device in devices for member in _past_gates(device)]
+
+
+def _past_gates(device: str) -> set[str]:
+    """The member under an error gate; any other device gives itself."""
+    try:
+        with open(f"{SYS}/block/{device}/dm/name") as file:
+            is_gate = file.read(64).startswith("mdcluster-gate-")
+    except OSError:
+        is_gate = False
+    if not is_gate:
+        return {device}
+    return {one for below in _names(f"{SYS}/block/{device}/slaves") for one in _past_gates(below)}
 
 
 def _names(folder: str) -> list[str]:

@@ -36,8 +36,8 @@ def problems(status: ClusterStatus, arrays: Iterable[ArrayBrief]) -> Iterator[tu
 
 def _of_waits(status: ClusterStatus) -> Iterator[tuple[int, str]]:
     for wait in status.waiting:
-        if wait.cause in ("md_hangs", "state_directory", "vote"):
-            code = UNUSABLE if wait.cause == "md_hangs" else DEGRADED
+        if wait.cause in ("md_hangs", "path", "state_directory", "vote", "ungated"):
+            code = UNUSABLE if wait.cause in ("md_hangs", "path") else DEGRADED
             yield code, f"{wait.subject}: {wait.reason}"
         elif wait.cause == "lease" and status.io_lease_ms_left is None:  # a spectator's reads
             yield UNUSABLE, f"{wait.subject}: {wait.reason}"

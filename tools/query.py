@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from mdcluster.blockdev import attribute, is_gate
 from mdcluster.errors import MdclusterError
 from mdcluster.metadata import examine, scan
 from mdcluster.metadata.device import DeviceReader
@@ -131,13 +132,13 @@ def _array(number: str | None) -> dict[str, object] | None:
 
 def _user_of(number: str | None) -> str | None:
     """The array that has this device as a member on this host, by its path."""
-    if number is None:
-        return None
-    try:
-        holders = sorted(os.listdir(_SYSFS / number / "holders"))
-    except OSError:
-        return None
-    return next((f"/dev/{name}" for name in holders if name.startswith("md")), None)
+    holders = sorted((_SYSFS / number).glob("holders/*")) if number else []
+    for holder in holders:
+        if holder.name.startswith("md"):
+            return f"/dev/{holder.name}"
+        if is_gate(holder) and (array := _user_of(attribute(holder, "dev"))):
+            return array
+    return None
 
 
 def _use_of(

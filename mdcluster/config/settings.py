@@ -54,6 +54,7 @@ class Driver:
 
     kind: str = "embedded"
     members: tuple[str, ...] = (PARTITIONS,)
+    error_gate: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +66,8 @@ class Policy:
     degraded_wait_ms: int = 3000
     auto_re_add: bool = False
     re_add_delay_ms: int = 5000
+    path_retry_ms: int = 5000
+    no_path: str = "queue"  # or "fail": what becomes of I/O to an unreachable last copy
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,10 +279,12 @@ _SECTIONS: dict[str, _Checks] = {
     "cluster": {"name": _name},
     "timing": {f.name: _integer(*limits(f.name)) for f in fields(Timing)},
     "paths": {f.name: _path for f in fields(Paths)},
-    "driver": {"kind": _choice("embedded", "kernel"), "members": _globs},
+    "driver": {"kind": _choice("embedded", "kernel"), "members": _globs, "error_gate": _boolean},
     "policy": {
         "local_fault": _choice("fail", "leave"),
         "stop": _choice("cluster", "node"),
+        "path_retry_ms": _integer(0, 300_000),
+        "no_path": _choice("queue", "fail"),
         "auto_re_add": _boolean,
         "re_add_delay_ms": _integer(100, 3_600_000),
         "degraded_wait_ms": _integer(1000, 86_400_000),

@@ -473,6 +473,8 @@ class Doubt(StrEnum):
     """md set it faulty by itself, and may have acknowledged writes that it lacks."""
     REWRITTEN = "rewritten"
     """md wrote to it what another one had, past the gate: it comes back by a full recovery only."""
+    UNREACHABLE = "unreachable"
+    """No doubt, since an error gate holds its I/O. The node waits for a last copy."""
 
 
 @dataclass(frozen=True, slots=True)

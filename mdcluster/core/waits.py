@@ -20,6 +20,8 @@ class Cause(StrEnum):
     ANSWER = "answer"  # a listed node has not answered the writer of this term
     FENCING = "fencing"  # a listed node is silent, and not known to be dead
     MEMBER = "member"  # a node cannot use a member
+    PATH = "path"  # a member's I/O is failing on this node, and its error gate retries it
+    UNGATED = "ungated"  # a member waits for its error gate
     FORK = "fork"  # two halves of an array were each used without the other
     RUNNER = "runner"  # no node runs the array
     RELEASE = "release"  # an array is being given back

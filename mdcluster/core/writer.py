@@ -19,6 +19,7 @@ from mdcluster.core.model import (
     Checkpoint,
     ClusterState,
     DeviceId,
+    Doubt,
     Entry,
     FailMember,
     HandOver,
@@ -219,14 +220,17 @@ class Writer:
     def progress(self, state: ArrayState) -> Checkpoint | None:
         return self._node.keeper.progress(state)
 
-    def superblock_failed(self, state: ArrayState, device: DeviceId, why: str) -> None:
+    def superblock_failed(
+        self, state: ArrayState, device: DeviceId, why: str, doubt: Doubt | None = Doubt.NONE
+    ) -> None:
         """The projection could not be written to a member: it fails, if the data allow it.
 
-        Not if this node does not run the array: then the fault may well be its own.
+        Not if this node does not run the array: then the fault may well be its own. Nor with
+        a doubt of None: the outage may be a short one.
         """
         self._node.env.notify("superblock_failed", array=state.name, device=device, why=why)
-        if self._node.replica.runs(state):
-            self._node.departures.propose_failure(state.uuid, device, why)
+        if doubt is not None and self._node.replica.runs(state):
+            self._node.departures.propose_failure(state.uuid, device, why, doubt)
 
     def on_cannot_apply(self, entry: Entry, why: str) -> None:
         """The writer's own md cannot follow: it leaves, so that the others can go on."""

@@ -11,6 +11,8 @@ from mdcluster.core.model import Life
 from mdcluster.md.driver import DriverError, GateCheck, Identity, MdDriver
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.failure import GatePolicy
+from mdcluster.md.kernel.gates import Gates, has_multipath
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
 """Drawn by the kernel at each boot (random(4))."""
@@ -24,6 +26,7 @@ class Md:
 
     driver: MdDriver
     boot_id: str
+    gated: bool = False  # whether members get error gates
 
 
 def open_md(
@@ -70,13 +73,16 @@ def may_lose_bits(life: Life) -> bool:
 
 
 def _open_kernel(settings: Settings, gate_check: GateCheck) -> Md:
+    policy = GatePolicy(settings.policy.path_retry_ms, settings.policy.no_path == "queue")
+    gated = settings.driver.error_gate and has_multipath()
     driver = KernelDriver(
         gate_check,
         write_deadline_ms=settings.timing.write_deadline_ms,
         hold_deadline_ms=settings.timing.hold_deadline_ms,
         notes_dir=settings.paths.run_dir,
+        gates=Gates(policy, enabled=gated),
     )
-    return Md(driver, kernel_boot_id())
+    return Md(driver, kernel_boot_id(), gated)
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:

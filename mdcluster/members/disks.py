@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute
+from mdcluster.blockdev import attribute, is_gate
 
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")
@@ -37,12 +37,15 @@ def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]
 
 def is_covered(number: int, sys: Path = SYS, udev: Path = UDEV) -> bool:
     """Whether the device mapper has taken this block device (for multipath, LVM, encryption), or is
-    about to: what it makes of that is the one to use, and may show the same."""
+    about to: what it makes of that is the one to use, and may show the same. An error gate is the
+    exception: its member is the one to use."""
     name = f"{os.major(number)}:{os.minor(number)}"
+    device = sys / "dev/block" / name
+    if is_gate(device):
+        return True
     try:
-        if any(
-            holder.startswith("dm-") for holder in os.listdir(sys / f"dev/block/{name}/holders")
-        ):
+        holders = (h for h in os.listdir(device / "holders") if h.startswith("dm-"))
+        if not all(is_gate(device / "holders" / holder) for holder in holders):
             return True
         return _ONE_PATH in (udev / f"b{name}").read_text(errors="replace").splitlines()
     except OSError:

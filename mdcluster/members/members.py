@@ -48,7 +48,13 @@ from mdcluster.members.area import (
 )
 from mdcluster.members.disks import name_everywhere
 from mdcluster.members.erasing import erase
-from mdcluster.members.errors import AdoptedError, MembersError, NewerFoundError
+from mdcluster.members.errors import (
+    AdoptedError,
+    MembersError,
+    NewerFoundError,
+    OldCopyError,
+    WrongDeviceError,
+)
 from mdcluster.members.forks import Forks
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.members.nonces import Marked, mark, objection, unmark
@@ -204,7 +210,8 @@ class Members:
         """Own ring record, then superblock, on all members but the faulty: written, failed.
 
         A member in sync that shows nothing as new as `projected` is an old copy, and fails. One
-        that another cluster has adopted fails with Code.CONFLICT.
+        that another cluster has adopted fails with Code.CONFLICT, one that may only be out of reach
+        with Code.UNAVAILABLE.
 
         Both are empty if the gate is shut: nothing may be said of any member then. MembersError
         if this node must not or cannot write whatever the member.
@@ -248,10 +255,11 @@ class Members:
         except AdoptedError as error:
             return Reason(Code.CONFLICT, str(error))
         except AccessLateError as error:
-            return str(error)
+            return Reason(Code.UNAVAILABLE, str(error))
         except MdclusterError as error:
             self.registry.forget(device)  # looked for again, should it have moved
-            return str(error)
+            answered = isinstance(error, WrongDeviceError | OldCopyError)
+            return str(error) if answered else Reason(Code.UNAVAILABLE, str(error))
         finally:
             self._let_go(writing.state.uuid, device)  # or our own md could not take it
         self._settled(writing.state.uuid, device)

@@ -217,7 +217,15 @@ class DeviceWriter(_Device):
         an image file), DeviceError, ValueError if not aligned. After an error between the calls
         of a long write, what was written of it stays: readers see a torn block.
         """
-        if offset_bytes < 0 or offset_bytes % BLOCK or len(data) % BLOCK or not data:
+        self._write(offset_bytes, data, BLOCK)
+
+    def write_sectors(self, offset_bytes: int, data: bytes) -> None:
+        """As `write`, in the device's own logical blocks: in the data area, the rest of a 4 KiB
+        block may belong to another host."""
+        self._write(offset_bytes, data, 512)
+
+    def _write(self, offset_bytes: int, data: bytes, unit_bytes: int) -> None:
+        if offset_bytes < 0 or offset_bytes % unit_bytes or len(data) % unit_bytes or not data:
             raise ValueError(f"write of {len(data)} bytes at {offset_bytes} is not aligned")
         where = Where(self.path, offset_bytes)
         if offset_bytes + len(data) > self.size_bytes:
@@ -229,9 +237,11 @@ class DeviceWriter(_Device):
         with mmap.mmap(-1, len(data)) as buffer:
             buffer[:] = data
             with memoryview(buffer) as view:
-                self._write_all(view, offset_bytes, where)
+                self._write_all(view, offset_bytes, where, unit_bytes)
 
-    def _write_all(self, view: memoryview, offset_bytes: int, where: Where) -> None:
+    def _write_all(
+        self, view: memoryview, offset_bytes: int, where: Where, unit_bytes: int
+    ) -> None:
         done = 0
         while done < len(view):
             self._check()
@@ -240,7 +250,7 @@ class DeviceWriter(_Device):
                     step = os.pwrite(self._fd, rest, offset_bytes + done)
             except OSError as exc:
                 raise _refused(where.plus(done), "write", exc) from exc
-            if step % BLOCK or not step:
+            if step % unit_bytes or not step:
                 raise DeviceError(
                     where.plus(done), f"wrote only {step} bytes", "the block there may be torn"
                 )

@@ -72,6 +72,7 @@ from mdcluster.core.events import (
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
 from mdcluster.core.reasons import Code, reason_of
 from mdcluster.md.driver import ArrayStatus, HungError, MdDriver, MemberLostError
+from mdcluster.md.gated import GatedDriver
 from mdcluster.members import Members
 from mdcluster.members.errors import AdoptedError
 from mdcluster.members.slots import slot_offset_sectors
@@ -113,6 +114,7 @@ class Executor:
     ) -> None:
         """inherited: arrays that the driver took over from an earlier process."""
         self._driver = driver
+        self._gated = driver if isinstance(driver, GatedDriver) else None
         self._members = members
         self._fencing = fencing
         self._reserving = reserving
@@ -182,9 +184,9 @@ class Executor:
         """How each effect is started; see the rules at the head."""
         members = self._members
         return {
-            Apply: lambda e: self._queues.put(e.entry.key, partial(self._apply, e)),
+            Apply: self._begin_apply,
             LeaveArray: self._in_array(self._leave),
-            Unblock: self._in_array(self._unblock),
+            Unblock: self._begin_unblock,
             SampleStates: self._in_array(self._sample),
             Activate: self._in_array(self._activate),
             PinReads: self._in_array(self._pin_reads),
@@ -284,6 +286,13 @@ class Executor:
         return self._arrays.runs(array)
 
     # --- states ------------------------------------------------------------------------------
+
+    def _begin_apply(self, effect: Apply) -> None:
+        state = effect.entry.state
+        if self._gated and isinstance(state, ArrayState):
+            with self._logged("close an error gate", state.uuid):
+                self._gated.committed(state)
+        self._queues.put(effect.entry.key, partial(self._apply, effect))
 
     async def _apply(self, effect: Apply) -> None:
         entry, problem, lost = effect.entry, "", False
@@ -398,6 +407,18 @@ class Executor:
             log.error(
                 "cannot remove identification marks (nonces) from the devices: %s", text_of(error)
             )
+
+    def _begin_unblock(self, effect: Unblock) -> None:
+        """What is ahead of it in the array may be waiting for I/O that a gate holds."""
+
+        async def release_gates(driver: GatedDriver) -> None:
+            with self._logged("release an error gate", effect.array):
+                if self._runs(effect.array):
+                    await driver.release_gates(effect.array, effect.devices)
+
+        if self._gated:
+            self._queues.put((effect.array, "gates"), partial(release_gates, self._gated))
+        self._queues.put(effect.array, partial(self._unblock, effect))
 
     async def _unblock(self, effect: Unblock) -> None:
         for device in effect.devices if self._runs(effect.array) else ():

@@ -55,6 +55,7 @@ from mdcluster.core.waits import Cause
 from mdcluster.errors import MdclusterError
 from mdcluster.gate import boottime_ms
 from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
+from mdcluster.md.gated import GatedDriver
 from mdcluster.members.registry import Registry
 from mdcluster.mesh.roster import LinkState, LinkStatus
 from mdcluster.requests import RequestError, Requests, Wish, plan, views
@@ -69,6 +70,7 @@ from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
 from mdcluster.runtime.forks import ForkMonitor
+from mdcluster.runtime.gate_waits import gate_waits
 from mdcluster.runtime.inquiry import for_reply, merged
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.snapshots import LocalSnapshots
@@ -226,6 +228,9 @@ class Handler:
         around = self._around
         owned, strangers = around.registry.owned, around.driver.strangers
         found = views.why(view, self._runtime.persist_problem, owned, strangers, self._refused())
+        if isinstance(around.driver, GatedDriver):
+            gates = gate_waits(around.driver, views.states_of(view), view.name)
+            found = found._replace(waiting=(*found.waiting, *gates))
         places = views.states_of(view), around.registry.paths, around.registry.former_paths
         reasons = {text: with_paths(text, *places) for text in {w.reason for w in found.waiting}}
         told = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)

@@ -19,6 +19,7 @@ from mdcluster.core.model import (
     MemberState,
     SyncKind,
 )
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import end_sectors
 from tests.scenarios import words
 from tests.scenarios.script import ScenarioError
@@ -68,7 +69,7 @@ class Md(Peer):
         for member in entry.state.writable if self.gate_open else ():
             disk = self.disk(member.device)
             if not disk.works_for(self.name):
-                failed.append((member.device, "I/O error"))
+                failed.append((member.device, Reason(Code.UNAVAILABLE, "I/O error")))
             elif member.state is MemberState.IN_SYNC and disk.stamp < effect.projected:
                 failed.append((member.device, "an old copy"))
             elif disk.plain and not disk.nonce and not entry.state.released:

@@ -129,6 +129,16 @@ class Nature:
         host.unseen.discard(a)
         host.event(MemberFailed(a, d, "the kernel has set it faulty", m.Doubt.MISSED))
 
+    def do_path_retry(self, ms: str) -> None:
+        """path-retry 5000: the members of all hosts have error gates, which retry this long."""
+        for name in self.hosts:
+            self._live(name).core.commits.outages.retry_ms = int(ms)
+
+    def do_member_unreachable(self, name: str, array: str, device: str) -> None:
+        """member-unreachable b r0 d1: the error gate of d1 on host b has retried long enough."""
+        a, d = m.ArrayId(array), m.DeviceId(device)
+        self._live(name).event(MemberFailed(a, d, "no path", m.Doubt.UNREACHABLE))
+
     def do_unseen_failure(self, name: str, array: str) -> None:
         """unseen-failure b r0: a failed write is held there, not yet reported by md."""
         self._live(name).unseen.add(m.ArrayId(array))

@@ -33,6 +33,7 @@ from mdcluster.core.env import Env
 from mdcluster.core.events import SuperblocksWritten
 from mdcluster.core.leader.applied import AppliedBy, blocks_writes
 from mdcluster.core.leader.evaluation import Evaluation, state_of
+from mdcluster.core.leader.outages import SuperblockOutages
 from mdcluster.core.leader.tracks import OPEN_MAX, QUEUE_MAX, Ask, Commit, Stage, Track
 from mdcluster.core.ledger import Ledger, gone_at, is_quorum
 from mdcluster.core.local.replica import digest
@@ -102,6 +103,7 @@ class Commits:
         self._writer = writer
         self.tracks: dict[str, Track] = {}
         self.applied = AppliedBy(env, membership)
+        self.outages = SuperblockOutages()
         self.evaluation = Evaluation(
             env,
             ledger,
@@ -138,6 +140,7 @@ class Commits:
         self._recommits = set()
         self._caught_up_ms, self._confirmed, self._digest = {}, {}, None
         self.applied.end_term()
+        self.outages.end_term()
         self._env.timers.cancel_all("commit")
         self._env.timers.cancel_all(PROJECT_TIMER)
 
@@ -497,8 +500,9 @@ class Commits:
         else:
             track.again_ms = 0
             self._ledger.note_projected(track.key, ev.stamp)
+        due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
         for device, why in ev.failed:
-            self._writer.superblock_failed(entry.state, device, why)
+            self._writer.superblock_failed(entry.state, device, why, due.get(device))
         self._distribute(track)
 
     def _again_soon(self, track: Track) -> None:

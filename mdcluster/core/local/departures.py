@@ -7,6 +7,7 @@ Rules of this file:
   member never goes: then its writes fail, or, if its md has set it faulty by itself, it leaves;
 * if a commit leaves some data only on a member that md has already dropped here, the node leaves.
   That member has every acknowledged write: those that it missed here are still held, and now fail;
+* a node whose error gate holds the I/O of an unreachable last copy stays, and waits for it;
 * an array with a member that another cluster has adopted is left, and none of its members is
   failed for that: it would go on with outdated data;
 * an array is left by stopping it first; only then is it proposed that this life has left
@@ -121,7 +122,7 @@ class Departures:
         """One in doubt goes whatever others say of it: they may read what is wrong."""
         if array in self._adopted:
             return
-        seen_by = None if doubt else self._env.me.node
+        seen_by = self._env.me.node if doubt in (Doubt.NONE, Doubt.UNREACHABLE) else None
         change = FailMember(array, device, why, seen_by, doubt is Doubt.REWRITTEN, io_error=True)
 
         def outcome(state: str, text: str) -> None:
@@ -144,7 +145,9 @@ class Departures:
             return
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
             return  # it is being left for this failure already
-        if reason_of(refusal).code == Code.LEAVE_ARRAY:
+        newest = self._replica.newest(array) or state
+        waits = doubt is Doubt.UNREACHABLE and not survives_without(newest, device)
+        if reason_of(refusal).code == Code.LEAVE_ARRAY and not waits:
             self.leave(array, refusal)
         elif survives_without(state, device):
             self._env.after(again, self._env.timing.retry_max_ms)

@@ -15,9 +15,10 @@ array one after the other, but for `suspend`. The recipes were tried on Linux 6.
 import errno
 import logging
 import os
+import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -26,7 +27,11 @@ from typing import Final, TypeVar
 from mdcluster.core.model import DeviceId, Member, MemberState
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.bits import AGE_S, OwnSlot
+from mdcluster.md.kernel.failure import GatePolicy, Position
+from mdcluster.md.kernel.flushes import flush
+from mdcluster.md.kernel.gates import Gates
 from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.ioctl import MdDevice
 from mdcluster.md.kernel.members import KernelMembers
@@ -48,6 +53,8 @@ PROBED_S: Final = 3.0
 """How long a program that only looks at an array may have it open when it is to be stopped."""
 PROBED_TRY_S: Final = 0.2
 """Each attempt is a line in the kernel's log."""
+STOPPING_S: Final = 1.0
+"""A stop that takes this long has found the array unused, and is waiting for a member."""
 
 
 class KernelArray(KernelMembers):
@@ -83,6 +90,7 @@ class KernelArray(KernelMembers):
             self.dir.write("resync_start", "none" if self._bitmap_due else 0)
         except DriverError:
             self._clear()
+            self._remove_gates()
             raise
 
     def _check_name(self) -> None:
@@ -328,7 +336,38 @@ class KernelArray(KernelMembers):
             raise
         self._unlink()
         self._notes.unlink(missing_ok=True)
+        self._remove_gates()
         return clean
+
+    def _remove_gates(self) -> None:
+        for member in self.members.values():
+            if member.gate and self.gates:
+                self.gates.remove(member.gate)
+
+    def pause_gates(self, on: bool) -> None:
+        """Hold all I/O below md, reads included, or stop doing so."""
+        for member in self.members.values():
+            if member.gate:
+                member.gate.pause(on)
+
+    def cut_off(self) -> bool:
+        """Make all further I/O fail, so that its users can let go of it. False while a write is
+        under way: md would acknowledge it if only one member had it."""
+        if not self.all_held or not self._is_whole_held() or self.dir.writes_in_flight:
+            return False
+        for member in self.members.values():
+            if member.entry.role >= 0 and not member.failed and not member.in_outage:
+                flush(member.path, member.number)
+        for member in self.members.values():
+            member.failed = True
+            if member.entry.role >= 0:
+                read_only.set_faulty(self, member.dir, member.md_number)
+            if member.gate:
+                member.gate.release()
+        self.all_held, self.held_sectors = False, (0, 0)
+        self.activate()
+        self.suspend()
+        return True
 
     def _end(self) -> bool:
         """Members that md lets go of have not failed; who had it open may have seen one fail."""
@@ -337,12 +376,35 @@ class KernelArray(KernelMembers):
         for member in members:
             member.set_changing(True)
         try:
-            self._clear()
+            with self._gates_out_of_the_way():
+                self._clear()
         except AttributeFault:
             for member in members:
                 member.set_changing(False)
             raise
         return clean
+
+    @contextmanager
+    def _gates_out_of_the_way(self) -> Iterator[None]:
+        """md writes its bitmap as it stops, and no commit may come to release a closed gate. Once
+        nobody uses the array, errors harm no one."""
+        gates = [member.gate for member in self.members.values() if member.gate]
+        ended = threading.Event()
+
+        def release() -> None:
+            while not ended.wait(STOPPING_S):
+                for gate in gates:
+                    closed = gate.failure.position is Position.CLOSED
+                    with suppress(DriverError):
+                        if closed and not self.dir.is_accessed:
+                            gate.release()
+
+        if gates:
+            threading.Thread(target=release, name=f"stop {self.dir.name}", daemon=True).start()
+        try:
+            yield
+        finally:
+            ended.set()
 
     def _once_unused(self, step: Callable[[], T], patience_s: float) -> T:
         """Once nobody has it open: udev looks at an array each time that a writer closes it.
@@ -395,7 +457,13 @@ class KernelArray(KernelMembers):
                     f"{self.device_path})"
                 )
             number, device, path = notes.members[place.name]
-            self.keep_member(self._known(device, path, number, place))
+            member = self._known(device, path, number, place)
+            member.standing_in = device in notes.standing_in
+            if place.name in notes.gated:
+                self.gates = self.gates or Gates(GatePolicy(), enabled=False)
+                member.gate = self.gates.adopt(member.disk, faulty="faulty" in place.flags)
+            self.keep_member(member)
+        self.just_failed = tuple(m for m in self.members.values() if m.device in notes.just_failed)
         if not self.read_only and (self.state.trusts_bitmap or self._has_bitmap()):
             raw = self.dir.read("bitmap/metadata") == "external"
             self.slot = OwnSlot(self, notes.slot_offset_sectors, has_head=not raw)

@@ -40,7 +40,10 @@ from mdcluster.md.driver import (
     SyncStep,
 )
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
+from mdcluster.md.kernel.failure import GatePolicy, Phase
 from mdcluster.md.kernel.flushes import FlushMonitor
+from mdcluster.md.kernel.gate_device import remove_unused_gates
+from mdcluster.md.kernel.gates import Gates
 from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
@@ -57,10 +60,14 @@ T = TypeVar("T")
 
 SYNC_DEADLINE_MS: Final = 24 * 3_600_000
 """A stretch takes as long as the disks take; it ends when the sync is stopped."""
-CALLS_MAX: Final = 6
+CALLS_MAX: Final = 8
 """What may be under way in one array: a step, a hold, a stretch of copying, `hasten`, a look at its
-members, and `settle`. None is refused for what others do: one disk may keep them all waiting."""
+members, `settle`, a pause of its gates and a release. None is refused for what others do: one disk
+may keep them all waiting."""
 LOOK_S: Final = 0.02
+DRAIN_S: Final = 1.0
+"""How long a node that has lost its lease lets writes finish before it closes the gates."""
+ADD_GATE_MS: Final = 60_000
 STOP_AGAIN_S: Final = 0.5
 STOP_AGAIN_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
@@ -71,6 +78,7 @@ class _Running:
     array: KernelArray
     watch: Watch
     sync: KernelSync | None = None
+    paused: bool = False  # its gates are to hold all I/O: this node has no lease
 
 
 class KernelDriver:
@@ -78,6 +86,7 @@ class KernelDriver:
 
     gate_check: called right before md is allowed to copy further. write_deadline_ms: how long a
     call may take, hold_deadline_ms: a hold; where a device keeps md waiting DEVICES_S at most.
+    gates: None to attach members without error gates.
     """
 
     def __init__(
@@ -88,7 +97,9 @@ class KernelDriver:
         hold_deadline_ms: int = 5_000,
         notes_dir: Path = Path("/run/mdcluster"),
         root: Path = SYS,
+        gates: Gates | None = None,
     ) -> None:
+        self._gates = gates or Gates(GatePolicy(), enabled=False)
         self._gate_check = gate_check
         self._deadline_ms = write_deadline_ms
         self._hold_deadline_ms = hold_deadline_ms
@@ -173,6 +184,8 @@ class KernelDriver:
             self._arrays[state.uuid] = running
             self._unwatched.append(running.watch)
             self._flushes.start()
+        if self._gates.enabled:
+            await asyncio.to_thread(remove_unused_gates)
         await asyncio.gather(*(self._settle(running.array) for running in self._arrays.values()))
         return tuple(self._arrays)
 
@@ -215,7 +228,9 @@ class KernelDriver:
         except GeometryError as error:
             raise DriverError(f"array {state.name} cannot be assembled: {error}") from error
         await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
-        self._arrays[state.uuid] = _Running(array, Watch(array, self._reporter(state.uuid)))
+        running = _Running(array, Watch(array, self._reporter(state.uuid)))
+        self._arrays[state.uuid] = running
+        array.failure_due = running.watch.start  # `run` waits if a gate closes while md starts
 
     def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
@@ -224,6 +239,7 @@ class KernelDriver:
             kernel_name=kernel_name,
             notes_dir=self._notes_dir,
             root=self._root,
+            gates=self._gates,
         )
 
     def _reporter(self, array: ArrayId) -> Report:
@@ -240,6 +256,7 @@ class KernelDriver:
         await self._run(running.array, running.array.run)
         self._flushes.start()
         running.watch.start()
+        await self._pause_gates(running)
         if self._read_leases.get(array) == 0:
             await self._block_reads(running.array)
 
@@ -272,8 +289,8 @@ class KernelDriver:
         await self._run(target, lambda: target.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """With force: users of a kernel's array cannot be cut off; their writes are held for good,
-        the reads of a read-only array fail, and it is stopped once it is closed."""
+        """With force: new writes are suspended, and once those under way have ended, all I/O
+        fails. The array is stopped when its users have closed it."""
         running = self._of(array)
         target = running.array
         if not force and target.held_by_failure():
@@ -285,7 +302,8 @@ class KernelDriver:
         if force:
             await self._hold_for_good(running)
         again_s = STOP_AGAIN_S
-        stop = partial(target.stop, 0 if force else self._patience_s)
+        stop = partial(self._stop, running, 0 if force else self._patience_s)
+        cut_off = target.read_only or target.shut
         while True:
             try:
                 clean = await self._run(target, stop)
@@ -296,19 +314,38 @@ class KernelDriver:
                 if again_s == STOP_AGAIN_S:
                     await self._block_reads_for_good(target)
                     log.warning(
-                        "%s; its %s, and it will be stopped once it is closed",
-                        error,
-                        "reads fail" if target.read_only else "writes are suspended",
+                        "%s; its I/O will fail, and it will be stopped once it is closed", error
                     )
+                cut_off = cut_off or await self._cut_off(running)
                 await asyncio.sleep(again_s)  # the kernel logs each attempt
                 again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
         running.watch.stop()
         del self._arrays[array]
         return clean
 
+    def _stop(self, running: _Running, patience_s: float) -> bool:
+        """md writes its bitmap as it stops, so paused gates open if the array is unused."""
+        target = running.array
+        if running.paused and find_opener(target.device_path, self._root) is None:
+            target.pause_gates(False)
+        try:
+            return target.stop(patience_s)
+        except ArrayBusyError:
+            target.pause_gates(running.paused)
+            raise
+
+    async def _cut_off(self, running: _Running) -> bool:
+        running.array.all_held = True
+        self._hold_again(running.array)
+        try:
+            return await self._run(running.array, running.array.cut_off)
+        except DriverError as error:
+            log.error("array %s: cannot make its I/O fail: %s", running.array.name, error)
+            return False
+
     async def _hold_for_good(self, running: _Running) -> None:
         try:
-            await self.hold_all(running.array.state.uuid, True)
+            await self._hold_writes(running.array, True)
         except DriverError as error:
             log.warning("array %s: %s", running.array.name, error)  # write-pending holds them, too
 
@@ -321,8 +358,21 @@ class KernelDriver:
             running.array.let_go()
         self._arrays.clear()
         self._flushes.stop()
+        self._gates.close()
 
     # --- members -------------------------------------------------------------------------------
+
+    def committed(self, state: ArrayState) -> None:
+        if running := self._arrays.get(state.uuid):
+            running.array.committed(state)
+
+    async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
+        target = self._of(array).array
+        members = (target.members.get(device) for device in devices)
+        if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
+            key = f"release of {target.dir.name}"  # `hasten` may be late with other members
+            release = partial(target.hasten, frozenset(held), free=True)
+            await self._workers.run(key, self._deadline_ms, release, _move_goes_on(target))
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
@@ -358,6 +408,17 @@ class KernelDriver:
         target = self._of(array).array
         self._hold_again(target)
         await self._run(target, target.activate)
+        await self._add_gates(self._of(array))
+
+    async def _add_gates(self, running: _Running) -> None:
+        """To members that an earlier daemon attached without; those left out get another turn."""
+        target = running.array
+        for member in target.ungated:
+            busy = running.sync or target.recovering or target.in_outage
+            if busy or running.paused or target.shut or not target.activated:
+                return
+            with suppress(PendingError):
+                await self._run(target, partial(target.add_gate, member), ADD_GATE_MS)
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
@@ -405,7 +466,32 @@ class KernelDriver:
         return self._of(array).array.dir.write_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        target = self._of(array).array
+        """Reads wait too, at the gates. Those close last, so that md can finish its writes."""
+        running = self._of(array)
+        running.paused = on
+        if not on:
+            await self._pause_gates(running)
+        holding = asyncio.ensure_future(self._hold_writes(running.array, on))
+        try:
+            if on:
+                await asyncio.wait([holding], timeout=DRAIN_S)
+                await self._pause_gates(running)
+        finally:
+            self._tasks.add(holding)
+            holding.add_done_callback(self._tasks.discard)
+        if holding.done() or not running.array.waits_at_gate:
+            await holding
+
+    async def _pause_gates(self, running: _Running) -> None:
+        """An array that does not run yet has to read its bitmap first."""
+        target = running.array
+        if any(m.gate for m in target.members.values()) and target.dir.state != "inactive":
+            key = f"gates of {target.dir.name}"
+            await self._workers.run(
+                key, self._deadline_ms, lambda: target.pause_gates(running.paused), lambda: True
+            )
+
+    async def _hold_writes(self, target: KernelArray, on: bool) -> None:
         target.all_held = on
         if not target.unanswered:  # else all wait anyway, until `activate`, which sees to this
             await self._suspend(target)
@@ -577,6 +663,17 @@ class KernelDriver:
             device=target.dir.name,
         )
 
+    def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
+        return [
+            (array, member.device)
+            for array, running in self._arrays.items()
+            for member in running.array.members.values()
+            if member.in_outage or member.phase is Phase.FAILING
+        ]
+
+    def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
+        return [(a, m.device) for a, one in self._arrays.items() for m in one.array.ungated]
+
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
 
@@ -621,7 +718,7 @@ def _devices_first(target: KernelArray) -> Callable[[], bool]:
     """Whether md may still come back: a disk that dies can keep it waiting for minutes. A host
     whose md hangs is fenced, and the same disk may keep all hosts waiting."""
     end_s = time.monotonic() + DEVICES_S
-    return lambda: time.monotonic() < end_s and target.waits_for_devices
+    return lambda: target.waits_at_gate or (time.monotonic() < end_s and target.waits_for_devices)
 
 
 def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
@@ -629,8 +726,11 @@ def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
     next node its turn, and two nodes stuck there would wait for each other."""
     end_s = time.monotonic() + DEVICES_S
     return lambda: (
-        time.monotonic() < end_s
-        and (target.waits_for_devices or (target.in_the_way and bool(target.held_by_failure())))
+        target.waits_at_gate
+        or (
+            time.monotonic() < end_s
+            and (target.waits_for_devices or (target.in_the_way and bool(target.held_by_failure())))
+        )
     )
 
 

@@ -53,15 +53,16 @@ class FlushMonitor:
             written = await asyncio.to_thread(_sectors_written, members)
             self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
             for member, sectors in written.items():
-                if sectors != self._flushed_sectors[member] and member not in self._flushing:
-                    check = self._check(members[member], member, sectors)
+                is_due = sectors is None or sectors != self._flushed_sectors[member]
+                if is_due and member not in self._flushing:
+                    check = self._check(members[member], member, sectors or 0)
                     self._flushing[member] = asyncio.create_task(check)
 
     async def _check(self, array: KernelState, member: Attached, sectors: int) -> None:
         try:
             why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
-        except (AccessLateError, OSError):
-            return  # no verdict: a device that hangs or vanishes is handled elsewhere
+        except AccessLateError:
+            return  # no verdict: a device that hangs is handled elsewhere
         finally:
             del self._flushing[member]
         self._flushed_sectors[member] = sectors
@@ -76,19 +77,28 @@ def _in_use(member: Attached) -> bool:
     return member.entry.role >= 0 and not member.failed
 
 
-def _sectors_written(members: Iterable[Attached]) -> dict[Attached, int]:
+def _sectors_written(members: Iterable[Attached]) -> dict[Attached, int | None]:
+    """None for a member whose I/O the kernel does not count."""
     written = {}
     for member in members:
         with suppress(DriverError):  # it is being removed
-            written[member] = member.dir.sectors_written
+            written[member] = member.dir.sectors_written if member.dir.is_counted else None
     return written
 
 
 def _flush(member: Attached) -> str:
+    """Through its gate, which waits out a path error."""
+    return flush(member.gate.device.path if member.gate else member.path, member.md_number)
+
+
+def flush(path: str, number: tuple[int, int]) -> str:
     """Why the flush failed, or ''. The kernel sends none to a write-through device."""
-    fd = os.open(member.path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        if os.fstat(fd).st_rdev == os.makedev(*member.number):  # or the name was reassigned
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return ""  # a device that has vanished is handled elsewhere
+    try:
+        if os.fstat(fd).st_rdev == os.makedev(*number):  # or the name was reassigned
             os.fsync(fd)
     except OSError as error:
         return f"flush: {error.strerror}"

@@ -24,6 +24,7 @@ from typing import Final
 from mdcluster.core.model import DeviceId
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.copy import RefusedError, complete, refused_ranges
+from mdcluster.md.kernel.notes import Notes, write_notes
 from mdcluster.md.kernel.state import (
     DEVICES_S,
     GIVE_UP_S,
@@ -60,13 +61,32 @@ class KernelHolds(KernelState):
         with self.answering:
             if self.read_only or self.held_by_failure():
                 return
-            self.activated, self.just_failed = True, ()
+            forgotten, self.activated, self.just_failed = self.just_failed, True, ()
+            if forgotten:
+                self.note_members()
             for member in self.members.values():
                 member.rescued.clear()
             if not self.shut:
                 self.dir.write("array_state", "active")
         for name, step in list(self._postponed.items()):
             self.once_released(name, step)
+
+    def note_members(self) -> None:
+        """Record them for the next daemon."""
+        members = self.members.values()
+        notes = Notes(
+            self.state.uuid,
+            self.slot.offset_sectors if self.slot is not None else -1,
+            self.read_only,
+            {m.dir.name: (m.number, m.device, m.path) for m in members},
+            self.copies_all or self.grown,
+            tuple(m.dir.name for m in members if m.gate),
+            tuple(m.device for m in self.just_failed),
+            tuple(m.device for m in members if m.standing_in),
+        )
+        with self._noting:
+            write_notes(self._notes, notes)
+        self.members_changed()
 
     def answer(self) -> None:
         """The same for a write-pending that came by itself: if it was activated before."""
@@ -110,6 +130,8 @@ class KernelHolds(KernelState):
                 done = wanted
 
     def _until_released(self, patience_s: float) -> None:
+        while self.in_outage and not self.held_by_failure():
+            time.sleep(10 * TRY_S)  # better than inside md, where Linux 6.1 would hold its lock
         problem = "failure pending: not every node has applied it"
         self.until(lambda: not self.held_by_failure(), problem, patience_s)
 
@@ -168,7 +190,9 @@ class KernelHolds(KernelState):
         self._aside(self.suspend, self._refuse_if_pending)
 
     def _refuse_if_pending(self) -> None:
-        if why := self.held_by_failure() or self.unanswered:
+        with self.releasing:
+            why = self.held_by_failure() or self.unanswered
+        if why:
             raise PendingError(f"array {self.name}: failure pending: {why}")
 
     def _aside(self, step: Callable[[], None], meanwhile: Callable[[], None]) -> None:

@@ -8,6 +8,7 @@ Rules of this file:
   about to: md acknowledges writes that fail on a member which is faulty already.
 """
 
+import errno
 import logging
 import os
 import stat
@@ -17,12 +18,14 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 
-from mdcluster.core.model import DeviceId, Member, MemberState
-from mdcluster.md.driver import DriverError
+from mdcluster.blockdev import is_gate
+from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
+from mdcluster.md.driver import DriverError, MemberLostError
 from mdcluster.md.kernel import read_only
-from mdcluster.md.kernel.holds import KernelHolds
+from mdcluster.md.kernel.failure import Event, Phase
+from mdcluster.md.kernel.gates import Disk, Gate, answers
+from mdcluster.md.kernel.holds import READ_ERRORS_MAX, KernelHolds
 from mdcluster.md.kernel.ioctl import MdDevice
-from mdcluster.md.kernel.notes import Notes, write_notes
 from mdcluster.md.kernel.state import TRY_S, Attached, status_of
 from mdcluster.md.kernel.sysfs import MemberDir, block_name
 from mdcluster.md.raid import geometry_of
@@ -31,6 +34,8 @@ log = logging.getLogger(__name__)
 
 BAD_BLOCKS_MAX = 512
 """MAX_BADBLOCKS of include/linux/badblocks.h."""
+STUCK_S = 1.0
+"""After which a closed gate is released although other nodes are still applying the failure."""
 
 
 class KernelMembers(KernelHolds):
@@ -39,34 +44,69 @@ class KernelMembers(KernelHolds):
     def attach(self, entry: Member, path: str) -> Attached:
         """With its role if it is in sync; a recovering one gets its role when md runs."""
         number = _device_number(path)
-        place = self.dir.member(block_name(number, self._root).replace("/", "!"))
+        place = self._place_of(number)
         if place.path.exists():  # without our udev rule, stock `mdadm -I` adds what looks like ours
             self._take_out(place, number)
         if self.slot is not None:
             self.slot.lay_out(path)
-        self.dir.write("new_dev", f"{number[0]}:{number[1]}")
         member = Attached(entry, path, number, place, good=entry.state is MemberState.IN_SYNC)
+        if self.gates is not None and self.wants_gates:
+            for stranger in filter(_is_gate, self.strangers):
+                self._expel(stranger)
+            member.gate = self.gates.create(Disk(path, number))
+            member.dir = place = self._place_of(member.md_number)
+        number = member.md_number
         try:
+            self.dir.write("new_dev", f"{number[0]}:{number[1]}")
             place.write("offset", entry.data_offset_sectors)
             place.write("size", self.state.size_sectors // 2)
             place.write("state", "external_bbl")
             if member.good:
                 place.write("slot", entry.role)
         except DriverError:
-            self._take_out(place, number)
+            if place.path.exists():
+                self._take_out(place, number)
+            if member.gate and self.gates:
+                self.gates.remove(member.gate)
             raise
         self.keep_member(member)
         self.note_members()
         return member
 
-    def note_members(self) -> None:
-        """Members have come or gone."""
-        members = {m.dir.name: (m.number, m.device, m.path) for m in self.members.values()}
-        offset = self.slot.offset_sectors if self.slot is not None else -1
-        unknown = self.copies_all or self.grown  # to a daemon that takes over
-        notes = Notes(self.state.uuid, offset, self.read_only, members, unknown)
-        write_notes(self._notes, notes)
-        self.members_changed()
+    def _place_of(self, number: tuple[int, int]) -> MemberDir:
+        return self.dir.member(block_name(number, self._root).replace("/", "!"))
+
+    @property
+    def wants_gates(self) -> bool:
+        """A read-only array acknowledges no write."""
+        return self.gates is not None and self.gates.enabled and not self.read_only
+
+    @property
+    def ungated(self) -> list[Attached]:
+        """Members in use that should have a gate: an earlier daemon attached them without."""
+        members = self.members.values()
+        return [m for m in members if self.wants_gates and not m.gate and not m.failed]
+
+    def add_gate(self, member: Attached) -> None:
+        """md claims its members, so this one leaves the array for a moment. No write can miss it,
+        and the next daemon adds it again if this one dies in between."""
+        if self.is_last_good(member) or not answers(member.disk):
+            return
+        with self.whole_held():
+            if not self.calm:
+                return
+            member.set_changing(True)
+            if member.entry.role >= 0:
+                self._set_faulty(member)
+                member.dir.write("state", "-blocked")
+                self.answer_nobody()
+            self._take_out(member.dir, member.number)
+            self.drop_member(member.device)
+            self.note_members()
+            # md gives up its claim in a work queue, and the gate needs it.
+            self.until(lambda: not _is_claimed(member.path), f"md did not let go of {member.path}")
+            self.add(member.entry, member.path)
+            self.answer_nobody()
 
     def note_copies_all(self, on: bool) -> None:
         if self.copies_all != on:
@@ -95,8 +135,28 @@ class KernelMembers(KernelHolds):
 
     # --- out of use ----------------------------------------------------------------------------
 
+    def committed(self, state: ArrayState) -> None:
+        """Close the gates of members that this state has dropped. Never waits.
+
+        Left to `fail`: a member that md needs until another is taken in, and one that is split off,
+        which must get the writes in flight.
+        """
+        in_use = {m.device for m in state.writable}
+        replaced = {m.entry.role for m in self.members.values() if m.entry.replacement}
+        for member in self.members.values():
+            if member.gate is None:
+                continue
+            needed = member.good and (member.entry.role in replaced or self.is_last_good(member))
+            if member.device in in_use:
+                member.gate.handle(Event.COMMITTED_IN_USE)
+            elif member.phase is Phase.INHERITED or not (needed or state.is_split(member.device)):
+                member.gate.handle(Event.COMMITTED_FAULTY)
+
     def fail(self, device: DeviceId, drain_s: float) -> None:
-        """`faulty`, once what is in flight to it has returned; `hasten`, or drain_s, end that."""
+        """Stop using a member. With a gate, that closes, and md learns of it in `unblock`.
+
+        Without a gate: `faulty`, once its I/O has returned; `hasten`, or drain_s, end that wait.
+        """
         member = self.attached(device)
         if member.failed and "faulty" in member.dir.flags:
             return
@@ -105,12 +165,15 @@ class KernelMembers(KernelHolds):
             self.write_pin()
             return
         if self.is_last_good(member):
-            raise DriverError(
+            raise MemberLostError(
                 f"array {self.name}: {member.path} is the last good member, it cannot be failed"
             )
         with self.answering:
             self.activated = False
+        if member.gate:
+            member.gate.handle(Event.COMMITTED_FAULTY)
         self.mark_failed(member)
+        self.note_members()
         member.set_changing(False)
         # Also if md failed it by itself: the sync thread may be waiting for a failed write, and
         # `hasten` can end that wait only while this commit is being applied.
@@ -118,38 +181,95 @@ class KernelMembers(KernelHolds):
             self.freeze()
         if "faulty" in member.dir.flags:
             return
+        if member.phase is Phase.ISOLATED and member.entry.role >= 0:
+            self.dir.write("max_read_errors", READ_ERRORS_MAX if self._alone else 0)
+            return
         if member.entry.role >= 0:
-            member.dir.write("state", "blocked")
+            self._block_writes(member)
             end_s = time.monotonic() + drain_s
             while self._is_waited_for(member) and time.monotonic() < end_s:
                 time.sleep(TRY_S)
-        with MdDevice(self.device_path) as array:
-            array.set_disk_faulty(member.number)
+        self._set_faulty(member)
         self.guard_reads()
+
+    def _set_faulty(self, member: Attached) -> None:
+        """Takes no lock of md's."""
+        with MdDevice(self.device_path) as array:
+            array.set_disk_faulty(member.md_number)
+
+    def _block_writes(self, member: Attached) -> None:
+        """raid10 heeds `blocked` only on its first roles, whichever members a write goes to
+        (raid10.c, wait_blocked_dev). So one of those stands in for a later one."""
+        member.dir.write("state", "blocked")
+        copies = self.geometry.copies
+        if self.state.level == 10 and member.entry.role >= copies:
+            first = (
+                m for m in self.members.values() if 0 <= m.entry.role < copies and not m.failed
+            )
+            if other := next(first, None):
+                other.standing_in = True
+                self.note_members()
+                other.dir.write("state", "blocked")
+
+    def _end_standing_in(self) -> None:
+        for member in self.members.values():
+            if member.standing_in:
+                if "faulty" not in member.dir.flags and not member.dir.unacknowledged:
+                    member.dir.write("state", "-blocked")
+                member.standing_in = False
+                self.note_members()
 
     def report(self, member: Attached) -> None:
         """It has failed where md does not see it: told like any other, and pending until then."""
-        if not self.is_last_good(member):
-            member.dir.write("state", "blocked")
+        if member.gate and not answers(member.disk):
+            member.gate.trip()
+        elif not self.is_last_good(member):
+            member.standing_in = False
+            self._block_writes(member)
 
     @staticmethod
     def _is_waited_for(member: Attached) -> bool:
         """What was in flight to a device that is gone may still return, and nothing shows it; nor
         does anything while it has no path."""
         place = member.dir
-        waits = place.is_gone or place.has_no_path or place.writes_in_flight > 0
+        unknown = not member.gate and (place.is_gone or place.has_no_path)
+        waits = unknown or place.writes_in_flight > 0
         return waits and "faulty" not in place.flags
 
     def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
         """`fail` waits for these no longer; to set them faulty takes no lock."""
-        if self.in_the_way:
-            if free:
+        members = [m for m in self.members.values() if m.device in failed]
+        gated = [m for m in members if m.gate and _may_release(m.gate, everywhere=free)]
+        if self.in_the_way:  # `faulty` would block writes until md's lock is free
+            for member in gated:
+                assert member.gate is not None
+                member.gate.release()
+            if free or gated:
                 self.free(failed)
             return
-        for member in self.members.values():
-            if member.device in failed and member.failed and self._is_waited_for(member):
-                with MdDevice(self.device_path) as array:
-                    array.set_disk_faulty(member.number)
+        for member in members:
+            if member in gated:
+                self._release_early(member)
+            elif member.failed and not member.held_at_gate and self._is_waited_for(member):
+                self._set_faulty(member)
+
+    def _release_early(self, member: Attached) -> None:
+        """A step ahead of `unblock` waits for I/O that the gate holds."""
+        with self.releasing:
+            self._release_gate(member)
+            if "faulty" in member.dir.flags:
+                self.mark_failed(member)
+                member.dir.write("state", "-write_error")
+                member.dir.write("state", "-blocked")
+
+    def _release_gate(self, member: Attached) -> None:
+        """`faulty` first, so that md does not retry the held writes sector by sector."""
+        assert member.gate is not None
+        try:
+            if "faulty" not in member.dir.flags and not self.is_last_good(member):
+                self._set_faulty(member)
+        finally:
+            member.gate.release()
 
     def unblock(self, device: DeviceId) -> None:
         """`-blocked`; the last good member's failed writes are let go, and fail.
@@ -160,6 +280,9 @@ class KernelMembers(KernelHolds):
         member = self.members.get(device)
         if member is None:
             return
+        if member.gate and member.failed:
+            self._release_gate(member)
+            self.guard_reads()
         status = status_of(member)
         holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
         if holds and not self.is_last_good(member):
@@ -169,12 +292,17 @@ class KernelMembers(KernelHolds):
         if status.faulty and not member.failed:  # md has done it by itself
             self.mark_failed(member)
             self.guard_reads()
-        if status.faulty:
-            member.dir.write("state", "-write_error")  # md looks at no bad block of it any more
-        else:
+            if member.gate:
+                member.gate.release()
+        if not status.faulty:
+            if member.gate:
+                member.gate.refused()
             self.free_last()  # before 6.7 md's lock is needed for what follows
             self._acknowledge(member)
+        # With this flag md would leave the member out of every later write to a bad block.
+        member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
+        self._end_standing_in()
 
     def _acknowledge(self, member: Attached) -> None:
         """All its bad blocks; one read shows a page of them, and md remembers BAD_BLOCKS_MAX.
@@ -197,9 +325,11 @@ class KernelMembers(KernelHolds):
     def _remove(self, member: Attached) -> None:
         if member not in self.members.values():
             return
+        if member.held_at_gate and member.entry.role >= 0:
+            self._refuse_if_pending()
         with self.drained():
             member.set_changing(member.entry.role < 0)  # a spare has not failed
-            self._take_out(member.dir, member.number)
+            self._take_out(member.dir, member.md_number)
         self.drop_member(member.device)
         self.note_members()
 
@@ -248,7 +378,7 @@ class KernelMembers(KernelHolds):
             if spare is not None and member.dir.slot < 0:
                 member.entry = before  # it stays one: to take it out waits for held writes
             elif member.dir.slot < 0:
-                self._take_out(member.dir, member.number)
+                self._take_out(member.dir, member.md_number)
                 self.drop_member(entry.device)
                 self.note_members()
             raise
@@ -285,7 +415,8 @@ class KernelMembers(KernelHolds):
         for member in members:
             if member.failed or member.entry.role < 0:
                 what = "failed" if member.failed else "a spare"
-                raise DriverError(f"array {self.name}: {member.path} is {what}, not recovered")
+                kind = MemberLostError if member.failed else DriverError
+                raise kind(f"array {self.name}: {member.path} is {what}, not recovered")
         names = " ".join(member.device for member in members)
         self.once_released(f"activate {names}", partial(self._take_in, members))
 
@@ -403,8 +534,7 @@ class KernelMembers(KernelHolds):
         """All writes are held: none can miss the member meanwhile."""
         member.set_changing(True)
         try:
-            with MdDevice(self.device_path) as array:
-                array.set_disk_faulty(member.number)
+            self._set_faulty(member)
             member.dir.write("state", "-blocked")
             if self.activated:
                 self.dir.write("array_state", "active")
@@ -499,6 +629,26 @@ class KernelMembers(KernelHolds):
                 self.note_copies_all(False)
             finally:
                 self.freeze()
+
+
+def _may_release(gate: Gate, *, everywhere: bool) -> bool:
+    """Whether md may see the errors of a member whose failure is committed. everywhere: all other
+    nodes have applied that; otherwise they are at it, and have closed their gates already."""
+    if gate.phase is Phase.ISOLATED:
+        return everywhere or gate.phase_age_s >= STUCK_S
+    return gate.failure.in_outage and (everywhere or gate.failure.reported)
+
+
+def _is_gate(place: MemberDir) -> bool:
+    return is_gate(place.block)
+
+
+def _is_claimed(path: str) -> bool:
+    try:
+        os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+    except OSError as error:
+        return error.errno == errno.EBUSY
+    return False
 
 
 def _device_number(path: str) -> tuple[int, int]:

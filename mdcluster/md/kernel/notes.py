@@ -21,24 +21,33 @@ NOTES_BYTES_MAX: Final = 64 * 1024
 @dataclass(frozen=True, slots=True)
 class Notes:
     """Of one array. members: (major, minor), device and path, by the kernel's names. copies_all:
-    see :class:`mdcluster.md.kernel.state.KernelState`."""
+    see :class:`mdcluster.md.kernel.state.KernelState`. gated: the names that are error gates; the
+    number and path are those of the member below. just_failed, standing_in: see `KernelState`."""
 
     array: ArrayId
     slot_offset_sectors: int
     read_only: bool
     members: Mapping[str, tuple[tuple[int, int], DeviceId, str]]
     copies_all: bool = False
+    gated: tuple[str, ...] = ()
+    just_failed: tuple[DeviceId, ...] = ()
+    standing_in: tuple[DeviceId, ...] = ()
 
 
 def write_notes(path: Path, notes: Notes) -> None:
     """Replaced whole, or not at all. DriverError if that cannot be done."""
     text = json.dumps(
         {
+            # A daemon that knows no gates would never release one, so it must refuse these.
+            "format": 2 if notes.gated else 1,
             "array": notes.array,
             "slot_offset_sectors": notes.slot_offset_sectors,
             "read_only": notes.read_only,
             "members": notes.members,
             "copies_all": notes.copies_all,
+            "gated": notes.gated,
+            "just_failed": notes.just_failed,
+            "standing_in": notes.standing_in,
         }
     )
     fresh = path.with_name(path.name + ".new")
@@ -55,7 +64,7 @@ def read_notes(path: Path) -> Notes | None:
     try:
         with path.open("rb") as file:
             raw = json.loads(file.read(NOTES_BYTES_MAX))
-        if raw.get("format", 1) != 1:
+        if raw.get("format", 1) not in (1, 2):
             raise DriverError(
                 f"{path} was written by a newer version of mdcluster; install that version again"
             )
@@ -77,4 +86,7 @@ def _parsed(raw: Any) -> Notes:
         bool(raw["read_only"]),
         members,
         bool(raw.get("copies_all", True)),  # an earlier version did not know
+        tuple(map(str, raw.get("gated", ()))),
+        tuple(DeviceId(str(device)) for device in raw.get("just_failed", ())),
+        tuple(DeviceId(str(device)) for device in raw.get("standing_in", ())),
     )

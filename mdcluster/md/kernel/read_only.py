@@ -27,7 +27,7 @@ def block_reads(array: KernelHolds) -> None:
 def fail_member(array: KernelHolds, member: Attached) -> None:
     """Also the last one."""
     member.failed = True
-    set_faulty(array, member.dir, member.number)
+    set_faulty(array, member.dir, member.md_number)
 
 
 def set_faulty(array: KernelHolds, place: MemberDir, number: tuple[int, int]) -> None:

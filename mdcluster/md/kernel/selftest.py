@@ -20,6 +20,8 @@ from mdcluster.core.model import BitmapMode, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.driver import MODULES
+from mdcluster.md.kernel.failure import GatePolicy
+from mdcluster.md.kernel.gates import Gates, has_multipath
 from mdcluster.md.kernel.selftest_bench import (
     BITMAP_CHUNK_SECTORS,
     BLOCK,
@@ -80,6 +82,9 @@ def self_test() -> Iterator[Outcome]:
         if breaks and not have("dmsetup"):
             yield Outcome(name, None, "dmsetup is not installed, so disk errors cannot be injected")
             continue
+        if check is gate_holds_errors and not has_multipath():
+            yield Outcome(name, None, "this kernel has no dm-multipath; members get no gates")
+            continue
         outcome = _in_time(name, check, breakable=have("dmsetup"))
         yield outcome
         if isinstance(outcome, Hung):
@@ -121,7 +126,7 @@ def _in_time(name: str, check: Check, *, breakable: bool) -> Outcome:
 
     def work() -> None:
         try:
-            with _bench(breakable=breakable) as bench:
+            with _bench(breakable=breakable, gated=check is gate_holds_errors) as bench:
                 found[0] = Outcome(name, True, check(bench))
         except (DriverError, OSError) as error:
             found[0] = Outcome(name, False, str(error))
@@ -168,18 +173,20 @@ class Bench:
 
 
 @contextmanager
-def _bench(*, breakable: bool) -> Iterator[Bench]:
+def _bench(*, breakable: bool, gated: bool = False) -> Iterator[Bench]:
     with tempfile.TemporaryDirectory(prefix="mdcluster-selftest-") as name:
         folder = Path(name)
         sectors = DATA_OFFSET_SECTORS + SIZE_SECTORS
         disks = TrialDisks(folder, DISKS, sectors, breakable=breakable)
+        gates = Gates(GatePolicy(retry_ms=0), enabled=gated)
         try:
-            bench = Bench(disks, start(disks, folder))
+            bench = Bench(disks, start(disks, folder, gates=gates))
             try:
                 yield bench
             finally:
                 stop(bench.array, disks)
         finally:
+            gates.close()
             disks.close()
 
 
@@ -190,10 +197,12 @@ def start(
     level: int = 1,
     size: int = SIZE_SECTORS,
     bitmap: BitmapMode = BitmapMode.INTERNAL,
+    gates: Gates | None = None,
 ) -> KernelArray:
     """An array over all these disks, active, with its first write done."""
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
-    array = KernelArray(replace(state, bitmap=bitmap), read_only=False, notes_dir=folder / "notes")
+    state = replace(state, bitmap=bitmap)
+    array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
     array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_SECTORS)
     array.run()
     array.activate()
@@ -231,7 +240,8 @@ def release(array: KernelArray) -> None:
     """Every pending failure, as after its commit."""
     for member in array.members.values():
         status = member.dir.flags
-        if "blocked" in status or (member.dir.unacknowledged and "faulty" not in status):
+        refused = member.dir.unacknowledged and "faulty" not in status
+        if "blocked" in status or refused or member.held_at_gate:
             if not array.is_last_good(member):
                 array.fail(member.device, PATIENCE_S)
             array.unblock(member.device)
@@ -311,9 +321,21 @@ def marked_is_copied(bench: Bench) -> str:
 
 def failed_writes_wait(bench: Bench) -> str:
     """All writes that fail on a member wait until its failure is released."""
-    array = bench.array
-    bench.mark_all()  # no page of the bitmap is to be written meanwhile: a known hole
+    bench.mark_all()  # without a gate, a failing bitmap write would let them through
     bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, bench.disks.sectors, writes_fail=True))
+    _fail_writes(bench)
+    return f"{WRITES} of {WRITES} failing writes waited until the member was unblocked"
+
+
+def gate_holds_errors(bench: Bench) -> str:
+    """Behind an error gate, that also holds when the bitmap write is the first to fail."""
+    bench.disks.set(1, Fault(0, bench.disks.sectors, writes_fail=True))
+    _fail_writes(bench)
+    return f"{WRITES} of {WRITES} writes waited behind a failing bitmap write"
+
+
+def _fail_writes(bench: Bench) -> None:
+    array = bench.array
     offsets = [number * CHUNK_BYTES for number in range(WRITES)]
     writes = bench.writes(offsets, b"f")
     array.until(lambda: bool(array.held_by_failure()), "md did not report the failure of a member")
@@ -332,7 +354,6 @@ def failed_writes_wait(bench: Bench) -> str:
         raise MisbehavesError(f"{writes.waiting} writes still wait after the member was unblocked")
     if any(bench.data(0, offset, BLOCK) != b"f" * BLOCK for offset in offsets):
         raise MisbehavesError("an acknowledged write is missing on the working member")
-    return f"{WRITES} of {WRITES} failing writes waited until the member was unblocked"
 
 
 CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (
@@ -341,5 +362,6 @@ CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (
     ("holds hold", holds_hold, False),
     ("marked is copied", marked_is_copied, False),
     ("failed writes wait", failed_writes_wait, True),
+    ("error gate", gate_holds_errors, True),
 )
 """Name, what is done, whether disks have to break."""

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,8 @@ from mdcluster.core.model import ArrayState, DeviceId, Member
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import DriverError, MemberStatus
 from mdcluster.md.kernel.bits import OwnSlot
+from mdcluster.md.kernel.failure import Phase
+from mdcluster.md.kernel.gates import Disk, Gate, Gates
 from mdcluster.md.kernel.sysfs import SYS, ArrayDir, AttributeFault, MemberDir
 from mdcluster.md.raid import Geometry, geometry_of
 
@@ -60,6 +63,37 @@ class Attached:
     changing: bool = False  # we make it faulty for a moment, or take it away, ourselves
     changes: int = 0  # how often that has begun
     rescued: list[tuple[int, int]] = field(default_factory=list)  # see `copy.complete`
+    gate: Gate | None = None  # then `dir` is the gate's; `path` and `number` stay the disk's
+    standing_in: bool = False  # `blocked` only for another member: see `block_writes`
+
+    @property
+    def disk(self) -> Disk:
+        return Disk(self.path, self.number)
+
+    @property
+    def md_number(self) -> tuple[int, int]:
+        """Of the device that md has."""
+        return self.gate.device.number if self.gate else self.number
+
+    @property
+    def is_gone(self) -> bool:
+        return self.gate.device.member_is_gone if self.gate else self.dir.is_gone
+
+    @property
+    def phase(self) -> Phase | None:
+        """None without a gate."""
+        return self.gate.phase if self.gate else None
+
+    @property
+    def in_outage(self) -> bool:
+        return self.gate is not None and self.gate.failure.in_outage
+
+    @property
+    def held_at_gate(self) -> bool:
+        """Whether its gate holds I/O for a failure that the cluster knows of."""
+        if self.gate is None:
+            return False
+        return self.gate.failure.reported or (self.failed and self.phase is Phase.ISOLATED)
 
     @property
     def device(self) -> DeviceId:
@@ -78,7 +112,7 @@ class Attached:
 
 class KernelState:
     """kernel_name: of one that runs. notes_dir: for those who take it over. root, dev: where sysfs
-    and the device nodes are."""
+    and the device nodes are. gates: None to attach members without error gates."""
 
     def __init__(
         self,
@@ -89,7 +123,11 @@ class KernelState:
         notes_dir: Path,
         root: Path = SYS,
         dev: Path = DEV,
+        gates: Gates | None = None,
     ) -> None:
+        self.gates = gates
+        self.releasing = threading.Lock()  # while a gate is released ahead of `fail`
+        self.failure_due: Callable[[], None] = lambda: None
         self.shown_sectors = state.shown_sectors
         # as md has it, which need not be what was committed last
         self.state = replace(state, size_sectors=state.used_sectors, former_sectors=None)
@@ -117,6 +155,7 @@ class KernelState:
         self._thawing = threading.Lock()
         self._suspending = threading.Lock()
         self._counting = threading.Lock()
+        self._noting = threading.Lock()
         self._wholes = 0  # how many want all writes held
         self._waits = 0  # of md, for writes that may have failed
         self._may_go: set[DeviceId] = set()  # the writes that these have refused, for those waits
@@ -174,9 +213,19 @@ class KernelState:
     @property
     def writes_in_flight(self) -> int:
         """On members that are not faulty."""
-        return sum(
-            m.dir.writes_in_flight for m in self.members.values() if "faulty" not in m.dir.flags
-        )
+        members = (m for m in self.members.values() if not (m.failed and m.gate))
+        return sum(m.dir.writes_in_flight for m in members if "faulty" not in m.dir.flags)
+
+    @property
+    def in_outage(self) -> bool:
+        """Whether a gate is retrying a member's I/O."""
+        return any(member.in_outage for member in self.members.values())
+
+    @property
+    def waits_at_gate(self) -> bool:
+        """Whether md waits for something that has no deadline: a path, or this node's lease."""
+        gates = (member.gate for member in self.members.values())
+        return self.in_outage or any(gate and gate.failure.paused for gate in gates)
 
     @property
     def waits_for_devices(self) -> bool:
@@ -273,10 +322,22 @@ class KernelState:
     def keep_member(self, member: Attached) -> None:
         """All are replaced at once, for other threads look at them at any time."""
         member.dir.count_accesses()
+        if member.gate is not None:
+            member.gate.mirrors = partial(self._mirrors, member)
+            member.gate.on_due = lambda: self.failure_due()  # noqa: PLW0108 - it is set later
         self.members = {**self.members, member.device: member}
 
+    def _mirrors(self, member: Attached) -> list[list[Disk]]:
+        good = [m for m in self.members.values() if m is not member and m.good and not m.failed]
+        groups = (group for group in self.geometry.groups if member.entry.role in group)
+        return [[m.disk for m in good if m.entry.role in group] for group in groups]
+
     def drop_member(self, device: DeviceId) -> None:
+        """md has let go of it."""
+        member = self.members.get(device)
         self.members = {d: m for d, m in self.members.items() if d != device}
+        if member and member.gate and self.gates:
+            self.gates.remove(member.gate)
 
     def attached(self, device: DeviceId) -> Attached:
         member = self.members.get(device)
@@ -357,12 +418,13 @@ def status_of(member: Attached) -> MemberStatus:
         flags, errors = place.flags, len(place.unacknowledged)
     except AttributeFault:
         flags, errors = frozenset({"faulty"}), 0
-    faulty = "faulty" in flags and not member.changing
+    faulty = ("faulty" in flags and not member.changing) or (member.failed and bool(member.gate))
+    stands_in = member.standing_in and not errors and "faulty" not in flags
     return MemberStatus(
         member.device,
         entry.role,
-        in_sync=member.good and "in_sync" in flags,
+        in_sync=member.good and "in_sync" in flags and not faulty,
         faulty=faulty,
-        blocked="blocked" in flags,
+        blocked=("blocked" in flags and not stands_in) or member.held_at_gate,
         unacknowledged_errors=0 if faulty else errors,
     )

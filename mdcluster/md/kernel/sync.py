@@ -200,6 +200,8 @@ class KernelSync:
         self._refuse_if_pending()
         found = self._found()
         moved = (self._moved() - before) // self._copies()
+        if not all(m.dir.is_counted for m in self._counted()):
+            moved = planned  # md has reached the limit without an error; nothing more can be seen
         if array.slot is not None and self.kind is not SyncKind.CHECK:
             array.slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors

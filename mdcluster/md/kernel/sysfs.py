@@ -194,6 +194,12 @@ class MemberDir:
         counted = self._counted("stat")
         return counted[6] if len(counted) > 6 else 0
 
+    @property
+    def is_counted(self) -> bool:
+        """False where the kernel keeps no statistics: multipath NVMe on Linux 6.1, and its
+        partitions on any. A member has been read before it is attached, unless it is a gate."""
+        return self.sectors_moved > 0 or (self.block / "dm").exists()
+
     def _counted(self, attribute: str) -> list[int]:
         return _numbers(_below(self.block, attribute))
 
@@ -244,6 +250,11 @@ class ArrayDir:
     def is_accessed(self) -> bool:
         """Whether md has what a program has read or written, and did not answer yet."""
         return any(_numbers(self.path.parent / "inflight"))
+
+    @property
+    def writes_in_flight(self) -> int:
+        """Those of programs, which md has admitted and not answered yet."""
+        return sum(_numbers(self.path.parent / "inflight")[1:])
 
     @property
     def write_count(self) -> int | None:
@@ -303,6 +314,9 @@ def _has_no_path(block: Path) -> bool:
     for place in (block, block / ".."):
         with suppress(AttributeFault):
             return read_attribute(place / "device/state") in _UNREACHABLE
+        with suppress(AttributeFault):  # multipath NVMe: the device is the subsystem
+            if (place / "device/subsysnqn").exists():
+                return "live" not in map(read_attribute, place.glob("device/nvme*/state"))
     return False
 
 

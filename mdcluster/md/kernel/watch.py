@@ -47,7 +47,8 @@ class Watch:
     def __init__(self, array: KernelHolds, report: Report) -> None:
         self._array = array
         self._report = report
-        self._told: dict[DeviceId, Doubt] = {}
+        self._told: dict[DeviceId, tuple[Doubt, int]] = {}
+        self._starting = threading.Lock()
         self._closing = threading.Event()
         self._wrote = False
         self._refreezing = False
@@ -59,9 +60,13 @@ class Watch:
         ]
 
     def start(self) -> None:
-        self._array.members_changed = self.wake
-        for thread in self._threads:
-            thread.start()
+        """A second call only wakes the watcher."""
+        self._array.members_changed = self._array.failure_due = self.wake
+        with self._starting:
+            for thread in self._threads:
+                if thread.ident is None:
+                    thread.start()
+        self.wake()
 
     def stop(self) -> None:
         """Ask both to end; they do so at their next look."""
@@ -79,7 +84,9 @@ class Watch:
         signs = _Signs(self._wake_r)
         try:
             while not self._closing.is_set():
-                if signs.seen(self._array.members) or self._told:
+                members = self._array.members
+                due = any(member.held_at_gate for member in members.values())
+                if signs.seen(members) or self._told or due:
                     self.look()
                 self._check_frozen()
                 signs.wait()
@@ -102,10 +109,11 @@ class Watch:
         """Tell what has failed since the last look."""
         for member in self._array.members.values():
             why, doubt = self._why_failed(member)
+            told = (doubt, member.gate.reports if member.gate else 0)
             if not why:
                 self._told.pop(member.device, None)
-            elif self._told.get(member.device) != doubt:
-                self._told[member.device] = doubt
+            elif self._told.get(member.device) != told:
+                self._told[member.device] = told
                 self._report(member.device, why, doubt)
 
     def _why_failed(self, member: Attached) -> tuple[str, Doubt]:
@@ -115,7 +123,7 @@ class Watch:
             return "", Doubt.NONE
         status = status_of(member)
         errors = _corrected_errors(member)
-        gone = member.dir.is_gone and not self._array.read_only  # a spectator fails nobody's member
+        gone = member.is_gone and not self._array.read_only  # a spectator fails nobody's member
         if member.failed or member.changes != changes:  # what was seen may be our own doing
             return "", Doubt.NONE
         if errors:
@@ -123,6 +131,9 @@ class Watch:
             return text, Doubt.REWRITTEN
         if status.faulty:
             return "the kernel has set it faulty", Doubt.MISSED
+        if member.gate and member.gate.failure.reported:
+            text = f"its I/O has failed for {member.gate.failure.policy.retry_ms / 1000:g} s"
+            return text, Doubt.UNREACHABLE if member.gate.waits_if_last else Doubt.NONE
         if status.blocked or status.unacknowledged_errors:
             return "a write failed and is blocked", Doubt.NONE
         if gone:  # md learns of it by the next access, and a spare has none
@@ -198,7 +209,8 @@ class _Signs:
 
     def _open(self, members: Mapping[DeviceId, Attached]) -> None:
         for member in members.values():
-            self._devices.append(os.fspath(member.dir.block))
+            disk = f"/sys/dev/block/{member.number[0]}:{member.number[1]}"
+            self._devices.append(disk if member.gate else os.fspath(member.dir.block))
             for name, text in _WELL.items():
                 fd = os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC)
                 self._files[fd] = text

@@ -16,11 +16,12 @@ from mdcluster.requests import caches
 
 async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_path, monkeypatch):
     members = {}
-    for name in ("hangs", "idle", "faulty", "good", "bad"):
+    for name in ("hangs", "idle", "uncounted", "faulty", "good", "bad"):
         (tmp_path / name).touch()
         entry = SimpleNamespace(device=name, role=0)
-        written = 0 if name == "idle" else 8
+        written = 0 if name in ("idle", "uncounted") else 8
         counters = SimpleNamespace(sectors_written=written, flags={"in_sync"}, unacknowledged=())
+        counters.is_counted = name != "uncounted"
         path = str(tmp_path / name)
         members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
     array = SimpleNamespace(members=members, read_only=False, state=SimpleNamespace(uuid="r"))
@@ -39,13 +40,13 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
     monitor.start()
     try:
         async with asyncio.timeout(30):
-            while flushed.count("bad") < 3 or len(set(flushed)) < 3:
+            while flushed.count("bad") < 3 or len(set(flushed)) < 4:
                 assert await reports.get() == ("r", "bad", "flush: I/O error")
                 members["bad"].dir.sectors_written += 8
     finally:
         monitor.stop()
         resume.set()
-    assert sorted(name for name in flushed if name != "bad") == ["good", "hangs"]
+    assert sorted(n for n in flushed if n not in ("bad", "uncounted")) == ["good", "hangs"]
 
 
 @pytest.mark.parametrize("name", ["sda", "sda/sda1"])

@@ -81,9 +81,9 @@ class FakeMd:
             text = ",".join(sorted(flags))
         path.write_text(f"{text}\n")
 
-    def running(self, root: Path, *, read_only: bool = False) -> KernelMembers:
+    def running(self, root: Path, *, read_only: bool = False, state=None) -> KernelMembers:
         """The array, as its driver knows it."""
-        state = array()
+        state = state or array()
         found = KernelMembers(state, read_only=read_only, notes_dir=root / "run", root=root)
         for number, entry in enumerate(state.members):
             place = MemberDir(self.path / f"dev-{number}")
@@ -623,7 +623,7 @@ async def test_a_second_member_that_fails_is_let_go_as_well(
         first.result(PATIENCE_S)
 
 
-def taken_over(md: FakeMd, root: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
+def taken_over(md, root, monkeypatch, notes=None):
     """By the next daemon."""
     monkeypatch.setattr(KernelArray, "_keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
@@ -631,7 +631,7 @@ def taken_over(md: FakeMd, root: Path, monkeypatch: pytest.MonkeyPatch) -> Kerne
         md.attribute(name, str(value))
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
     found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root)
-    found.inherit(Notes(ARRAY, 64, False, members))
+    found.inherit(notes or Notes(ARRAY, 64, False, members))
     assert not found.settled
     found.settle()
     return found
@@ -743,6 +743,46 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
     found.activate()
     found.complete(last, [(start + 64, 8)])
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
+
+
+def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_path):
+    """With `write_error`, md would skip it there for good (raid1.c, raid1_write_request)."""
+    found = md.running(tmp_path)
+    first, last = found.members.values()
+    first.failed = True
+    md.member(1, "blocked,in_sync,write_error")
+    found.unblock(last.device)
+    assert last.dir.flags == {"in_sync"}
+
+
+def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkeypatch):
+    monkeypatch.setattr(kernel_members, "MdDevice", MagicMock())
+    found, start = md.running(tmp_path), DATA_OFFSET_SECTORS
+    for number, one in enumerate(found.members.values()):
+        md.attribute(f"dev-{number}/slot", str(number))
+        one.path = str(tmp_path / str(number))
+        Path(one.path).write_bytes(bytes([number]) * (start + 16) * SECTOR)
+    found.fail(device(0), 0)
+    md.member(0, "faulty")
+    found = taken_over(md, tmp_path, monkeypatch, read_notes(tmp_path / "run/md_data.json"))
+    found.complete(found.members[device(1)], [(start + 3, 2)])
+    data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
+    assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
+
+
+def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path):
+    """It heeds `blocked` only on its first two roles (raid10.c, wait_blocked_dev)."""
+    for number in (2, 3):
+        md.member(number, "in_sync")
+    found = md.running(tmp_path, state=array(level=10, disks=4))
+    first, *_, last = found.members.values()
+    found.report(last)
+    assert "blocked" in first.dir.flags
+    assert [status.blocked for status in found.member_statuses()] == [False, False, False, True]
+    assert read_notes(tmp_path / "run/md_data.json").standing_in == (first.device,)
+    md.member(3, "blocked,faulty")
+    found.unblock(last.device)
+    assert "blocked" not in first.dir.flags
 
 
 def test_a_first_write_is_answered_without_waiting_for_the_next_look(md, tmp_path, monkeypatch):

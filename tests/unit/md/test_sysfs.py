@@ -156,3 +156,19 @@ def test_one_attribute_is_written_whole(root: Path) -> None:
     path.write_text("")
     write_attribute(path, "active")
     assert read_attribute(path) == "active"
+
+
+@pytest.mark.parametrize("name", ["nvme0n1", "nvme0n1/nvme0n1p1"])
+@pytest.mark.parametrize(("second", "lost"), [("live", False), ("connecting", True)])
+def test_a_multipath_nvme_namespace_has_a_path_while_a_controller_is_live(
+    tmp_path, name, second, lost
+):
+    files = {"subsysnqn": "nqn", "nvme0/state": "connecting", "nvme1/state": second}
+    for file, text in files.items():
+        (tmp_path / "nvme0n1/device" / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "nvme0n1/device" / file).write_text(f"{text}\n")
+    (tmp_path / name).mkdir(exist_ok=True)
+    (tmp_path / name / "stat").write_text("0 " * 17)
+    (tmp_path / "block").symlink_to(name)
+    assert MemberDir(tmp_path).has_no_path is lost
+    assert not MemberDir(tmp_path).is_counted

@@ -18,6 +18,8 @@ from typing import Any, TypeVar
 from mdcluster.core.model import DeviceId
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.driver import KernelDriver
+from mdcluster.md.kernel.failure import GatePolicy
+from mdcluster.md.kernel.gates import Gates
 from mdcluster.metadata.slot import bits_of
 from tests.unit.md.port_lab import PortLab
 from tests.unit.md.port_suite import (
@@ -34,6 +36,8 @@ DISKS = 9
 BAD = "/dev/mapper/bad"
 SLOT_BYTES = 4096
 DISK_SECTORS = DATA_OFFSET_SECTORS + SIZE_SECTORS
+PORT_POLICY = None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue=False)
+"""As the port's suite expects: a failure is reported at once, and the last copy gives errors."""
 
 
 def sh(*words: str, given: str | None = None) -> str:
@@ -73,14 +77,16 @@ class Disks:
         return self._folder / f"disk{number}"
 
     def _table(self, number: int, kind: str) -> str:
-        """kind: linear, bad_writes, bad_data, bad_reads (of the data area alone), bad_slot.
+        """kind: linear, dead, bad_writes, bad_data, bad_reads (of the data area alone), bad_slot.
 
         dm-delay, with no delay, takes reads and writes to different devices.
         """
         data, loop = DATA_OFFSET_SECTORS, self._loops[number]
         rest = self._sectors - data
         lines = [f"0 {data} linear {loop} 0"]
-        if kind == "bad_writes":
+        if kind == "dead":
+            lines = [f"0 {self._sectors} delay {BAD} 0 0"]
+        elif kind == "bad_writes":
             lines.append(f"{data} {rest} delay {loop} {data} 0 {BAD} 0 0")
         elif kind == "bad_data":  # and good flushes, of which each page of the bitmap has one
             well = f"{loop} {data} 0"
@@ -160,8 +166,10 @@ class KernelLab(PortLab[KernelDriver]):
 
     holds_wait_for_failures = True
 
-    def __init__(self, disks: Disks) -> None:
+    def __init__(self, disks: Disks, policy: GatePolicy | None = PORT_POLICY) -> None:
+        """policy: None for no error gates."""
         super().__init__()
+        self.policy = policy
         self.disks = disks
         self.driver = self.new_driver()
         self.driver.listen(self)
@@ -174,6 +182,7 @@ class KernelLab(PortLab[KernelDriver]):
             write_deadline_ms=60_000,
             hold_deadline_ms=hold_deadline_ms,
             notes_dir=self.disks.notes,
+            gates=self.policy and Gates(self.policy),
         )
 
     async def write(self, offset_bytes: int, data: bytes) -> None:

@@ -1,0 +1,36 @@
+"""When a failed superblock write fails its member (`[policy] path_retry_ms`).
+
+A short outage must fail no member, and neither must an outage of all storage. So a member that is
+merely unreachable goes only once the array could have done without it for the whole retry time.
+"""
+
+from collections.abc import Sequence
+
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
+from mdcluster.core.reasons import Code, reason_of
+from mdcluster.core.rules.geometry import survives_without
+
+
+class SuperblockOutages:
+    """retry_ms: None where members have no error gates; there every failed write counts at once."""
+
+    def __init__(self) -> None:
+        self.retry_ms: int | None = None
+        self._since_ms: dict[ArrayId, dict[DeviceId, int]] = {}
+
+    def end_term(self) -> None:
+        self._since_ms = {}
+
+    def due(
+        self, state: ArrayState, failed: Sequence[tuple[DeviceId, str]], now_ms: int
+    ) -> dict[DeviceId, Doubt]:
+        """The failures to propose after one attempt to write all superblocks."""
+        before = self._since_ms.pop(state.uuid, {})
+        if self.retry_ms is None:
+            return {device: Doubt.NONE for device, _ in failed}
+        away = [device for device, why in failed if reason_of(why).code == Code.UNAVAILABLE]
+        due = {device: Doubt.NONE for device, _ in failed if device not in away}
+        if away and survives_without(state, *away):
+            since_ms = self._since_ms[state.uuid] = {d: before.get(d, now_ms) for d in away}
+            due |= {d: Doubt.UNREACHABLE for d in away if now_ms - since_ms[d] >= self.retry_ms}
+        return due

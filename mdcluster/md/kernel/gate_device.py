@@ -1,0 +1,234 @@
+"""The device-mapper devices of one member's error gate. Blocking; no decisions.
+
+    md -> gate (multipath) -> member                      the main path
+                           -> park (linear) -> member     failed, except in an outage
+
+A path error fails the main path, and the gate queues the I/O instead of returning the error. That
+needs no daemon. But a queueing gate keeps a CPU busy, so the daemon then moves the I/O into the
+suspended park device.
+
+The gate itself is steered only by messages, which are atomic and wait for no I/O. It is never
+suspended while md must not see errors: dm-multipath stops queueing when a suspend is interrupted,
+so killing the daemon would let them through.
+"""
+
+import errno
+import os
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from mdcluster.blockdev import GATE_PREFIX, attribute
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.dm import DmDevice, DmError
+from mdcluster.md.kernel.failure import Position
+from mdcluster.md.kernel.sysfs import SYS
+
+REMOVE_S: Final = 3.0
+"""How long a removal waits for a program that has the device open."""
+BLOCKING_S: Final = 0.01
+"""A suspend blocks new I/O right after it has turned queueing off."""
+
+
+class GateDevice:
+    """member: its major and minor number, which name the gate: a disk is in one array at most."""
+
+    def __init__(self, member: tuple[int, int]) -> None:
+        self.member = member
+        name = f"{GATE_PREFIX}{member[0]}_{member[1]}"
+        self._gate = DmDevice(name)
+        self._park = DmDevice(f"{name}-park")
+        self._shim = DmDevice(f"{name}-path")
+        self._main = self._side = ""  # the two paths, as MAJOR:MINOR
+        self._sectors = 0
+        self.number = (0, 0)
+
+    @property
+    def path(self) -> str:
+        return f"/dev/dm-{self.number[1]}"
+
+    @property
+    def member_is_gone(self) -> bool:
+        return not _sysfs(_text(self.member)).exists()
+
+    # --- coming and going ----------------------------------------------------------------------
+
+    def create(self, member_path: str) -> None:
+        """An open gate, in place of one that an earlier array left behind."""
+        self.remove(deferred=False)
+        try:  # device-mapper would share the member with its other devices, such as LVM's
+            os.close(os.open(member_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+        except OSError as error:
+            raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
+        self._sectors = int(attribute(_sysfs(_text(self.member)), "size") or 0)
+        try:
+            self._side = self._create_linear(self._park)
+            self._gate.create(self._uuid(self._gate))
+            self.number = self._gate.status().number
+            self.arm()
+        except DriverError:
+            self.remove()
+            raise
+
+    def adopt(self, *, faulty: bool) -> Position:
+        """Take over the devices of an earlier daemon; returns how they stand. faulty: for md."""
+        table = self._gate.status(table=True)
+        self.number = table.number
+        self._sectors = int(attribute(_sysfs(_text(self.number)), "size"))
+        self._side = _text(self._park.status().number)
+        self._main = _text(self._shim.status().number if self._shim.exists() else self.member)
+        queues = "queue_if_no_path" in table.words
+        if table.suspended:  # killed in `pass_errors`
+            self.arm()
+        elif faulty and not queues:
+            self.drop_parked()
+            return Position.ERROR
+        elif not queues or self.failed_paths()[0]:
+            self.close()
+            self._gate.message("queue_if_no_path")
+            if self._park.status().target == "error":
+                self._reset_park()
+            return Position.CLOSED
+        self.open(retry=False)  # it may have died halfway through this
+        self.unpark()
+        return Position.OPEN
+
+    def remove(self, *, deferred: bool = True) -> None:
+        """deferred: a device that stays open goes at its last close; otherwise DmError."""
+        if self._park.exists() and self._park.status().suspended:
+            self.drop_parked()
+        end_s = time.monotonic() + REMOVE_S
+        for device in (self._gate, self._park, self._shim):
+            while not _removed(device):
+                if time.monotonic() >= end_s:
+                    device.remove(deferred=deferred)
+                    break
+                time.sleep(0.02)
+
+    def _create_linear(self, device: DmDevice) -> str:
+        if not device.exists():
+            device.create(self._uuid(device))
+            device.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+        return _text(device.status().number)
+
+    def _uuid(self, device: DmDevice) -> str:
+        """In the form of LVM's internal volumes, which LVM, blkid and fdisk do not read."""
+        major, minor = self.member
+        kind = "gate" if device is self._gate else device.name.rpartition("-")[2]
+        return f"LVM-{f'mdcluster{major:04}{minor:07}':0<64}-{kind}"
+
+    # --- messages: these never wait ------------------------------------------------------------
+
+    def failed_paths(self) -> tuple[bool, bool]:
+        """Whether the main path has failed, and whether the path to the park device has."""
+        words = self._gate.status().words
+        main, side = (words[words.index(path) + 1] == "F" for path in (self._main, self._side))
+        return main, side
+
+    def close(self) -> None:
+        """From now on no new request reaches the member."""
+        self._gate.message(f"fail_path {self._side}")
+        self._gate.message(f"fail_path {self._main}")
+
+    def open(self, *, retry: bool) -> None:
+        """retry: leave the park path active, so that it shows an error of a parked request."""
+        self._gate.message(f"reinstate_path {self._main}")
+        self._gate.message("switch_group 1")
+        if not retry:
+            self._gate.message(f"fail_path {self._side}")
+
+    def fail_io(self) -> None:
+        """Return errors for all I/O that is not parked."""
+        self.close()
+        self._gate.message("fail_if_no_path")
+
+    def park(self) -> None:
+        """After `suspend_park`."""
+        self._gate.message(f"reinstate_path {self._side}")
+
+    # --- these may wait for the member ---------------------------------------------------------
+
+    @property
+    def retry_in_flight(self) -> bool:
+        return attribute(_sysfs(self._side), "inflight").split() != ["0", "0"]
+
+    def suspend_park(self) -> None:
+        self._park.suspend()
+
+    def unpark(self) -> None:
+        """Send the parked requests to the member."""
+        self._park.resume()
+
+    def drop_parked(self) -> None:
+        """Return errors for the parked requests. Empty flushes succeed."""
+        if self._park.status().suspended:
+            self._park.set_table(self._sectors or 1, "error")
+
+    def pass_errors(self) -> None:
+        """Retry the parked requests once, and give md the result of each. Ends with an open gate.
+
+        With every path failed, all new requests would fail too; the suspend keeps them out.
+        """
+        with ThreadPoolExecutor(1) as pool:
+            suspending = pool.submit(self._gate.suspend)
+            while not suspending.done() and self._queues():
+                time.sleep(0.002)
+            wait([suspending], timeout=BLOCKING_S)
+            self.unpark()
+            suspending.result()
+        self.arm()
+
+    def _queues(self) -> bool:
+        return "queue_if_no_path" in self._gate.status(table=True).words
+
+    def _reset_park(self) -> None:
+        self._park.set_table(self._sectors, "linear", f"{_text(self.member)} 0")
+
+    def arm(self) -> None:
+        """Load a new multipath table, with the main path open."""
+        if self._park.status().target == "error":
+            self._reset_park()
+        # dm-multipath would apply a SCSI device handler (ALUA) to both paths, and refuse the table.
+        shim = self._shim.exists() or _has_device_handler(_sysfs(_text(self.member)))
+        self._main = self._create_linear(self._shim) if shim else _text(self.member)
+        groups = " ".join(f"round-robin 0 1 1 {path} 1" for path in (self._main, self._side))
+        features = "3 queue_if_no_path queue_mode bio"
+        self._gate.set_table(self._sectors, "multipath", f"{features} 0 2 1 {groups}")
+        self._gate.message(f"fail_path {self._side}")
+
+
+def remove_unused_gates() -> None:
+    """Those of arrays that were stopped while no daemon ran; they keep the members claimed."""
+    names = {attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
+    for name in names:
+        major, _, minor = name.removeprefix(GATE_PREFIX).removesuffix("-park").partition("_")
+        if name.startswith(GATE_PREFIX) and name.endswith("-park"):
+            gate = names.get(name.removesuffix("-park"))
+            if gate is None or not any(gate.glob("holders/*")):
+                with suppress(DriverError):
+                    GateDevice((int(major), int(minor))).remove()
+
+
+def _removed(device: DmDevice) -> bool:
+    try:
+        device.remove()
+    except DmError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
+    return True
+
+
+def _has_device_handler(device: Path) -> bool:
+    disk = device / ".." if attribute(device, "partition") else device
+    return attribute(disk, "device/dh_state") not in ("", "detached")
+
+
+def _text(number: tuple[int, int]) -> str:
+    return f"{number[0]}:{number[1]}"
+
+
+def _sysfs(number: str) -> Path:
+    return SYS / "dev/block" / number

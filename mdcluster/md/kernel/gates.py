@@ -1,0 +1,389 @@
+"""Error gates at work: they follow `failure.py`, and probe the members during an outage. Blocking.
+
+One thread per host waits for device-mapper events. A gate has threads of its own only during an
+outage.
+"""
+
+import logging
+import mmap
+import os
+import select
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import dm
+from mdcluster.md.kernel.failure import (
+    INHERITED_AS,
+    Event,
+    GatePolicy,
+    MemberFailure,
+    Phase,
+    Position,
+    Reachability,
+)
+from mdcluster.md.kernel.gate_device import GateDevice
+from mdcluster.md.kernel.sysfs import SYS
+from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
+
+log = logging.getLogger(__name__)
+
+TICK_S: Final = 0.25
+"""Between two probes, and two retries."""
+MODULES: Final = ("dm_multipath", "dm_round_robin")
+
+
+class Disk(NamedTuple):
+    path: str
+    number: tuple[int, int]
+
+
+Mirrors = Callable[[], Sequence[Sequence[Disk]]]
+"""For each part of a member's data, the other members that have it."""
+
+
+def has_multipath() -> bool:
+    """Whether this kernel can have error gates. Loads nothing."""
+    return (SYS / "module/dm_multipath").exists() or _modprobe("--dry-run")
+
+
+def _modprobe(*options: str) -> bool:
+    command = [shutil.which("modprobe") or "/sbin/modprobe", *options, "--all", *MODULES]
+    try:
+        return not subprocess.run(command, check=False, capture_output=True, timeout=30).returncode
+    except (OSError, subprocess.SubprocessError):
+        return False
+
+
+def answers(disk: Disk) -> bool:
+    """Whether the disk can be read, past its gate."""
+    try:
+        fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        with mmap.mmap(-1, BLOCK) as buffer:
+            for offset in (SUPER_OFFSET_BYTES, 0):  # one bad sector is no outage
+                with suppress(OSError):
+                    os.preadv(fd, [buffer], offset)
+                    return os.fstat(fd).st_rdev == os.makedev(*disk.number)
+        return False
+    finally:
+        os.close(fd)
+
+
+class _Probe:
+    """Reads a disk in the background, one request at a time."""
+
+    def __init__(self, disk: Disk, retry_ms: int, done: Callable[[], None] = lambda: None) -> None:
+        self.seen = Reachability()
+        self._disk, self._retry_ms, self._done = disk, retry_ms, done
+        self._busy = False
+
+    def poll(self) -> Reachability:
+        if not self._busy:
+            self._busy = True
+            threading.Thread(target=self._read, name="probe", daemon=True).start()
+        return self.seen
+
+    def _read(self) -> None:
+        began_ms, answered = _now_ms(), answers(self._disk)
+        self.seen.record(began_ms, _now_ms(), answered=answered, retry_ms=self._retry_ms)
+        self._busy = False
+        self._done()
+
+
+class Gate:
+    """One member's gate. Its owner sets `mirrors`, and `on_due`, called for each report."""
+
+    def __init__(self, disk: Disk, device: GateDevice, policy: GatePolicy, at: Position) -> None:
+        self.disk, self.device = disk, device
+        self.failure = MemberFailure(policy, INHERITED_AS[at])
+        self.mirrors: Mirrors = lambda: [[]]
+        self.on_due: Callable[[], None] = lambda: None
+        self.reports = 0
+        self.waits_if_last = False  # as of the latest report
+        self._at = at
+        self._parked = False
+        self._own = _Probe(disk, policy.retry_ms)
+        self._lock = threading.Lock()  # for the state and messages; never held while waiting
+        self._moving = threading.Lock()
+        self._wake = threading.Event()
+        self._tended = False
+        self._ended = False
+
+    @property
+    def phase(self) -> Phase:
+        return self.failure.phase
+
+    @property
+    def phase_age_s(self) -> float:
+        return (_now_ms() - self.failure.entered_ms) / 1000
+
+    # --- these never wait ----------------------------------------------------------------------
+
+    def handle(self, event: Event) -> None:
+        """A gate that is to close, or to return errors, does so before this returns."""
+        with self._lock:
+            if self._ended or not self.failure.on(event, _now_ms()):
+                return
+            self._restrict()
+        self.tend()
+
+    def check(self) -> None:
+        """Notice a path error."""
+        with self._lock:
+            if self._ended or self._at not in (Position.OPEN, Position.RETRY):
+                return
+            main, side = self.device.failed_paths()
+            if not (main or (side and self._at is Position.RETRY)):
+                return
+        self.trip()
+
+    def trip(self) -> None:
+        if self.phase is Phase.IN_USE and _now_ms() >= self.failure.kept_until_ms:
+            log.warning("%s: I/O failed; it is held and retried", self.disk.path)
+        self.handle(Event.PATH_ERROR)
+
+    def _restrict(self) -> None:
+        position = self.failure.position
+        if position is self._at or self._at in (Position.PASS, Position.ERROR):
+            return
+        if position is Position.CLOSED:
+            self.device.close()
+        elif position is Position.ERROR:
+            self.device.fail_io()
+        else:
+            return
+        self._at, self._parked = position, False
+
+    def tend(self) -> None:
+        """Start this gate's thread, which ends when nothing is left to do."""
+        with self._lock:
+            idle, self._tended = not self._tended, True
+        self._wake.set()
+        if idle:
+            threading.Thread(target=self._run, name="gate", daemon=True).start()
+
+    def end(self) -> None:
+        """Leave the gate as it is from now on."""
+        with self._lock:
+            self._ended = True
+
+    # --- these may wait for the member ---------------------------------------------------------
+
+    def pause(self, on: bool) -> None:
+        """Hold all I/O, reads included, or stop doing so."""
+        with self._lock:
+            if self._ended or self.failure.paused == on:
+                return
+            self.failure.paused = on
+            self._restrict()
+        try:
+            self._move()
+        finally:
+            if not self._is_at_rest():
+                self.tend()
+
+    def release(self) -> None:
+        """No node uses the member any more: md gets errors for what the gate holds."""
+        self.handle(Event.COMMITTED_FAULTY)
+        self.handle(Event.DROPPED_EVERYWHERE)
+
+    def refused(self) -> None:
+        """The cluster keeps the member, because it has the last copy."""
+        with self._lock:
+            self.failure.refused(_now_ms(), self._own.seen, gone=self.device.member_is_gone)
+        self.tend()
+
+    def _move(self) -> None:
+        """Bring the devices to the position that the state machine wants."""
+        with self._moving:
+            position = self.failure.position
+            if self._ended:
+                return
+            if position is Position.ERROR:
+                self.device.drop_parked()
+            elif self._at is Position.ERROR:
+                self._renew(self.device.arm)
+            elif position is Position.CLOSED:
+                self._park()
+            elif position is Position.PASS:
+                self._park()
+                if self._parked:
+                    self._renew(self.device.pass_errors)
+                    self.handle(Event.ERRORS_PASSED)
+            elif position is not self._at:
+                self._open(position)
+
+    def _renew(self, load_table: Callable[[], None]) -> None:
+        """The gate takes no messages meanwhile. Only for the last copy, which no commit drops."""
+        with self._lock:
+            self._at = Position.PASS
+        try:
+            load_table()
+        finally:
+            with self._lock:
+                self._at, self._parked = Position.OPEN, False
+                self._restrict()
+
+    def _park(self) -> None:
+        if self._parked or self.device.retry_in_flight:
+            return
+        self.device.suspend_park()
+        with self._lock:
+            if self._at is Position.CLOSED:
+                self.device.park()
+                self._parked = True
+
+    def _open(self, position: Position) -> None:
+        with self._lock:
+            if self.failure.position is not position:
+                return
+            if position is Position.RETRY:
+                self.device.park()
+            self.device.open(retry=position is Position.RETRY)
+            self._at, self._parked = position, False
+        self.device.unpark()
+
+    def _run(self) -> None:
+        mirrors: dict[Disk, _Probe] = {}
+        problem = ""
+        self._own = _Probe(self.disk, self.failure.policy.retry_ms, self._probed)
+        while True:
+            self._wake.clear()
+            phase = self.phase
+            try:
+                self._move()
+                self._step(mirrors)
+            except DriverError as error:
+                if str(error) != problem and not self._ended:
+                    problem = str(error)
+                    log.error("%s: its error gate: %s", self.disk.path, error)
+            else:
+                problem = ""
+            with self._lock:
+                if self._ended or (self.phase is phase and not problem and self._is_at_rest()):
+                    self._tended = False
+                    return
+            self._wake.wait(TICK_S)
+
+    def _probed(self) -> None:
+        """Retries keep their pace, but errors that are to pass do so at once."""
+        passes = _now_ms() < self.failure.kept_until_ms and not all(self.mirrors())
+        if passes and self._own.seen.lasted(0) and not self.failure.paused:
+            self._wake.set()
+
+    def _is_at_rest(self) -> bool:
+        if self.failure.in_outage or self.phase is Phase.FAILING:
+            return False
+        closed = self._at is Position.CLOSED
+        return self._at is self.failure.position and (self._parked or not closed)
+
+    def _step(self, mirrors: dict[Disk, _Probe]) -> None:
+        if self.phase in (Phase.OUTAGE, Phase.FAILING):
+            own, gone = self._own.poll(), self.device.member_is_gone
+            self._report_if_due(own, mirrors)
+            is_last = not all(self.mirrors())
+            event = self.failure.after_probe(_now_ms(), own, is_last=is_last, gone=gone)
+            if event is Event.GIVE_UP:
+                log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
+            if event is not None:
+                self.handle(event)
+        elif self.phase is Phase.RETRYING:
+            done = self._at is Position.RETRY and not self.device.retry_in_flight
+            self.check()
+            if done and self.phase is Phase.RETRYING and self.phase_age_s >= TICK_S:
+                log.info("%s: I/O works again", self.disk.path)
+                self.handle(Event.RETRY_SUCCEEDED)
+
+    def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
+        retry_ms, gone = self.failure.policy.retry_ms, self.device.member_is_gone
+        mirrors = [
+            [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
+            for group in self.mirrors()
+        ]
+        with self._lock:
+            if not self.failure.is_due(_now_ms(), own, mirrors, gone=gone):
+                return
+            self.waits_if_last = not self.failure.passes_errors(own, gone=gone)
+            self.reports += 1
+            self.failure.reported = True
+        self.on_due()
+
+
+class Gates:
+    """All error gates of this host. If not `enabled` it only looks after those that exist."""
+
+    def __init__(self, policy: GatePolicy, *, enabled: bool = True) -> None:
+        self.policy, self.enabled = policy, enabled
+        self._gates: dict[tuple[int, int], Gate] = {}
+        self._lock = threading.Lock()
+        self._stop_fd: int | None = None
+
+    def create(self, disk: Disk) -> Gate:
+        if self._stop_fd is None:
+            _modprobe()
+        device = GateDevice(disk.number)
+        device.create(disk.path)
+        return self._watch(Gate(disk, device, self.policy, Position.OPEN))
+
+    def adopt(self, disk: Disk, *, faulty: bool) -> Gate:
+        """The gate that an earlier daemon made. faulty: md no longer uses the member."""
+        device = GateDevice(disk.number)
+        gate = self._watch(Gate(disk, device, self.policy, device.adopt(faulty=faulty)))
+        gate.check()
+        gate.tend()
+        return gate
+
+    def remove(self, gate: Gate) -> None:
+        """md no longer has it."""
+        gate.end()
+        with self._lock:
+            self._gates.pop(gate.disk.number, None)
+        gate.device.remove()
+
+    def close(self) -> None:
+        """Let go of all gates. They stay as they are."""
+        with self._lock:
+            gates, self._gates = self._gates, {}
+            if self._stop_fd is not None:
+                os.close(self._stop_fd)
+            self._stop_fd = None
+        for gate in gates.values():
+            gate.end()
+
+    def _watch(self, gate: Gate) -> Gate:
+        with self._lock:
+            self._gates[gate.disk.number] = gate
+            if self._stop_fd is None:
+                control = dm.open_control()
+                stop, self._stop_fd = os.pipe2(os.O_CLOEXEC)
+                threading.Thread(
+                    target=self._run, args=(control, stop), name="gates", daemon=True
+                ).start()
+        return gate
+
+    def _run(self, control: int, stop: int) -> None:
+        poller = select.poll()
+        poller.register(control, select.POLLIN)
+        poller.register(stop, select.POLLIN)
+        while stop not in dict(poller.poll(0)):
+            dm.arm_poll(control)
+            with self._lock:
+                gates = list(self._gates.values())
+            for gate in gates:
+                with suppress(DriverError):  # it is being removed
+                    gate.check()
+            poller.poll()
+        os.close(control)
+        os.close(stop)
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

@@ -1,0 +1,323 @@
+"""The kernel driver's error gates, on the kernel that this runs on."""
+
+import asyncio
+import os
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.model import MemberState, SyncKind
+from mdcluster.md.kernel.failure import GatePolicy
+from mdcluster.md.kernel.selftest_bench import BLOCK, write
+from mdcluster.members.look import candidates
+from tests.unit.md.port_suite import ARRAY, SIZE_SECTORS, array, member, out_of_use, until
+from tests.vm.guest.kernel_lab import Disks, KernelLab, ScsiDisk, sh
+
+DATA = b"x" * BLOCK
+OLD = b"o" * BLOCK
+RETRY_S = 2
+LOOK_S = 1.0
+"""How long something must not happen."""
+LEVELS = pytest.mark.parametrize("level", [1, 10])
+
+
+@pytest.fixture(scope="module")
+def bench(tmp_path_factory):
+    disks = Disks(tmp_path_factory.mktemp("disks"), count=4)
+    yield disks
+    disks.close()
+
+
+@pytest.fixture
+async def lab(bench):
+    lab = KernelLab(bench, GatePolicy(1000 * RETRY_S))
+    yield lab
+    await lab.close()
+    assert not gate_names(), "a stopped array leaves no gate behind"
+
+
+@pytest.fixture
+def scsi():
+    """To be named before `lab`, which stops the array that uses it."""
+    disk = ScsiDisk()
+    yield disk
+    disk.close()
+
+
+def gate_names(pattern="dm-*"):
+    names = (path.read_text().strip() for path in Path("/sys/block").glob(f"{pattern}/dm/name"))
+    return [name for name in names if name.startswith("mdcluster-gate-")]
+
+
+def gated_members():
+    return len(gate_names("md_data/md/dev-*/block"))
+
+
+def faulty_in_md():
+    return sum("faulty" in p.read_text() for p in Path("/sys/block/md_data/md").glob("dev-*/state"))
+
+
+def without(state, number):
+    failed = replace(state.members[number], state=MemberState.FAULTY)
+    return replace(state, members=(*state.members[:number], failed, *state.members[number + 1 :]))
+
+
+async def started(lab, state):
+    await lab.start(state)
+    await lab.write(0, OLD)
+    return state
+
+
+async def waiting(call, wait_s=LOOK_S):
+    task = asyncio.create_task(call)
+    await asyncio.wait([task], timeout=wait_s)
+    assert not task.done()
+    return task
+
+
+async def released(lab, number):
+    device = member(number).device
+    await lab.driver.release_gates(ARRAY, [device])
+    await lab.driver.unblock(ARRAY, device)
+    await lab.driver.activate(ARRAY)
+
+
+@asynccontextmanager
+async def daemon_down(lab, state):
+    await lab.driver.close()
+    yield
+    lab.driver = lab.new_driver()
+    assert await lab.driver.inherit([state]) == (ARRAY,)
+    lab.driver.listen(lab)
+
+
+async def resumed(lab):
+    await lab.driver.stop_sync(ARRAY)
+    await lab.driver.activate(ARRAY)
+    await lab.driver.hold(ARRAY, 0, 0)
+
+
+@LEVELS
+async def test_a_short_outage_fails_nothing(lab, level):
+    await started(lab, array(level))
+    lab.disks.set(1, "dead")
+    writing = await waiting(lab.write(0, DATA), 0.3)
+    lab.disks.heal()
+    await writing
+    await asyncio.sleep(RETRY_S + LOOK_S)
+    assert not lab.failures() and not faulty_in_md()
+    assert lab.data_of(member(1).device)[:BLOCK] == DATA
+
+
+async def test_an_outage_of_all_members_fails_none_and_parks_its_io(lab):
+    """Nor the one that returns last."""
+    await started(lab, array())
+    for number in (0, 1):
+        lab.disks.set(number, "dead")
+    writing = await waiting(lab.write(0, DATA), 2 * RETRY_S)
+    assert sh("dmsetup", "info", "-c", "--noheadings", "-o", "suspended").count("Suspended") == 2
+    assert len(lab.driver.unreachable()) == 2
+    lab.disks.set(0, "linear")
+    await asyncio.sleep(0.3)
+    lab.disks.heal()
+    await writing
+    await until(lambda: not lab.driver.unreachable())
+    assert not lab.failures() and not faulty_in_md()
+
+
+@pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 1), (10, 4, 3)])
+async def test_md_sees_nothing_of_a_failure_before_its_release(lab, level, disks, number):
+    state = await started(lab, array(level, disks=disks))
+    offset = 65536 * (level == 10)
+    lab.disks.set(number, "dead")
+    writing = await waiting(lab.write(offset, DATA))
+    await lab.failure_of(member(number).device)
+    lab.driver.committed(without(state, number))
+    await lab.driver.fail(ARRAY, member(number).device)
+    lab.disks.heal()
+    await asyncio.sleep(LOOK_S)
+    assert not writing.done() and not faulty_in_md()
+    await released(lab, number)
+    await writing
+    assert await lab.read(offset, BLOCK) == DATA
+    assert DATA not in lab.data_of(member(number).device)
+
+
+async def test_a_commit_ends_reads_of_a_healthy_member_before_it_is_applied(lab):
+    state = await started(lab, array())
+    lab.driver.committed(without(state, 0))
+    lab.put(member(1).device, 0, DATA)  # by a host that has gone on without the first member
+    reading = asyncio.create_task(lab.read(0, BLOCK))
+    await asyncio.sleep(LOOK_S)
+    await lab.driver.fail(ARRAY, member(0).device)
+    await released(lab, 0)
+    assert await reading == DATA
+
+
+@LEVELS
+async def test_the_last_copy_is_waited_for(lab, level):
+    await started(lab, array(level))
+    await out_of_use(lab, member(0).device)
+    lab.disks.set(1, "dead")
+    writing = await waiting(lab.write(1 << 19, DATA), 2 * RETRY_S)
+    lab.disks.heal()
+    await writing
+    assert not lab.failures()
+
+
+async def test_a_member_that_became_the_last_copy_is_waited_for(lab):
+    """Each of two hosts has lost another member, and the other host's proposal has won."""
+    state = await started(lab, array())
+    lab.disks.set(1, "dead")
+    writing = asyncio.create_task(lab.write(0, DATA))
+    await lab.failure_of(member(1).device)
+    lab.driver.committed(without(state, 0))
+    await lab.driver.fail(ARRAY, member(0).device)
+    await released(lab, 0)
+    await released(lab, 1)
+    await asyncio.sleep(RETRY_S)
+    assert not writing.done(), "only the failed member has it"
+    lab.disks.heal()
+    await writing
+    assert lab.data_of(member(1).device)[:BLOCK] == DATA
+
+
+async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
+    await started(lab, array())
+    await out_of_use(lab, member(0).device)
+    lab.disks.set(1, "bad_reads")
+    reading = asyncio.create_task(lab.read(0, BLOCK))
+    await lab.failure_of(member(1).device)
+    await released(lab, 1)
+    with pytest.raises(OSError):
+        await reading
+    await lab.write(0, DATA)
+    assert "queue_if_no_path" in sh("dmsetup", "table")
+    lab.disks.heal()
+    assert await lab.read(0, BLOCK) == DATA
+
+
+async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
+    lab = KernelLab(bench, GatePolicy(500, queue=False))
+    await started(lab, array())
+    await out_of_use(lab, member(0).device)
+    lab.disks.set(1, "dead")
+    reading = asyncio.create_task(lab.read(BLOCK, BLOCK))
+    await lab.failure_of(member(1).device)
+    await released(lab, 1)
+    with pytest.raises(OSError):
+        await reading
+    lab.disks.heal()
+    await until(lambda: "queue_if_no_path" in sh("dmsetup", "table"))
+    assert await lab.read(0, BLOCK) == OLD
+    await lab.close()
+
+
+async def test_a_node_without_a_lease_neither_reads_nor_writes(lab):
+    await started(lab, array())
+    await lab.driver.hold_all(ARRAY, True)
+    reading, writing = await waiting(lab.read(0, BLOCK)), await waiting(lab.write(BLOCK, DATA))
+    await lab.driver.hold_all(ARRAY, False)
+    assert await reading == OLD
+    await writing
+    await lab.driver.hold_all(ARRAY, True)
+    assert await lab.driver.stop(ARRAY)
+
+
+@pytest.mark.parametrize("outcome", ["returns", "failed"])
+async def test_a_gate_closes_without_a_daemon_and_the_next_one_goes_on(lab, outcome):
+    state = await started(lab, array())
+    async with daemon_down(lab, state):
+        lab.disks.set(1, "dead")
+        writing = await waiting(asyncio.to_thread(write, "/dev/md_data", 1 << 19, DATA))
+        lab.disks.heal()
+        lab.new_driver = lambda: KernelLab.new_driver(lab, hold_deadline_ms=1000)
+    await asyncio.sleep(LOOK_S)
+    assert not writing.done(), "only a commit tells whether the member may be used"
+    if outcome == "failed":
+        lab.driver.committed(without(state, 1))
+        await lab.driver.hasten(ARRAY, [member(1).device], free=True)
+        await lab.driver.stop_sync(ARRAY)
+        await lab.driver.fail(ARRAY, member(1).device)
+        await released(lab, 1)
+    else:
+        lab.driver.committed(state)
+    await resumed(lab)
+    await writing
+    assert (DATA in lab.data_of(member(1).device)) == (outcome == "returns")
+
+
+@pytest.mark.parametrize(("level", "disks"), [(1, 2), (10, 4)])
+async def test_a_running_array_gets_its_gates_without_a_resync(lab, level, disks):
+    policy, lab.policy = lab.policy, None
+    lab.driver = lab.new_driver()
+    state = await started(lab, array(level, disks=disks))
+    lab.put(member(1).device, 1024, DATA)  # any copying would remove this difference
+    assert not gated_members()
+    async with daemon_down(lab, state):
+        lab.policy = policy
+    writing = asyncio.create_task(lab.write(0, DATA))
+    lab.driver.committed(state)
+    await resumed(lab)
+    await writing
+    assert gated_members() == disks
+    assert all(m.in_sync for m in lab.driver.status(ARRAY).members) and not lab.failures()
+    assert [lab.data_of(member(n).device).count(DATA) for n in (0, 1)] == [1, 2]
+
+
+@LEVELS
+async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
+    await started(lab, array(level))
+    user = os.open("/dev/md_data", os.O_RDONLY)
+    lab.disks.set(1, "dead")
+    half_done = asyncio.create_task(lab.write(0, DATA))
+    await lab.failure_of(member(1).device)
+    stopping = await waiting(lab.driver.stop(ARRAY, force=True))
+    assert not half_done.done()
+    lab.disks.heal()
+    await half_done
+    with pytest.raises(OSError):
+        await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
+    os.close(user)
+    await stopping
+    assert [lab.data_of(member(n).device).count(DATA) for n in (0, 1)] == [1, 1]
+
+
+async def test_an_unused_array_stops_over_a_dead_member(lab):
+    await started(lab, array())
+    lab.disks.set(1, "dead")
+    await lab.driver.stop(ARRAY)
+
+
+@LEVELS
+async def test_a_resync_waits_out_an_outage(lab, level):
+    await started(lab, array(level))
+    lab.put(member(1).device, 1024, DATA)
+    await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+    await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+    lab.disks.set(1, "dead")
+    copying = await waiting(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), 0.3)
+    lab.disks.heal()
+    await copying
+    assert lab.data_of(member(0).device) == lab.data_of(member(1).device)
+
+
+async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
+    sh("modprobe", "scsi_dh_alua")
+    Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("alua")
+    lab.disks.others[1] = scsi.path
+    await started(lab, array())
+    assert gated_members() == 2 and len(gate_names()) == 5
+
+
+async def test_scans_find_the_members_and_not_their_gates(lab):
+    await started(lab, array())
+    found = {os.path.realpath(path) for path in candidates(["partitions", "/dev/dm-*"])}
+    gate_paths = {f"/dev/{p.name}" for p in Path("/sys/block").glob("dm-*") if gate_names(p.name)}
+    assert len(gate_paths) == 4 and not found & gate_paths
+    assert {os.stat(lab.disks.path(n)).st_rdev for n in (0, 1)} <= {
+        os.stat(path).st_rdev for path in found
+    }
+    assert not any(path in sh("sfdisk", "--list") for path in gate_paths)
