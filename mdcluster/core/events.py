@@ -178,6 +178,7 @@ class Applied:
     stamp: Stamp
     problem: str
     member_lost: bool = False
+    block_bytes: int = 0  # the array's logical block size on this node; 0 if it does not run
 
 
 @dataclass(frozen=True, slots=True)

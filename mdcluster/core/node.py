@@ -65,6 +65,7 @@ from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.ledger import Ledger
 from mdcluster.core.local.asks import Asks
+from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import NO_VOTER, STOPS, Departures
 from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.holds import Holds
@@ -257,6 +258,7 @@ class Node:
             env, self.departures, self.feeding, in_use=in_use, spectator=lambda: self._spectator
         )
         self.pins = Pins(env)
+        self.block_sizes = BlockSizes(self.me, self.ledger, self.asks)
         self.read_leases = ReadLeases(self, spectator=self._spectator, start=self._start)
         self.witness = WitnessVoter(self)
         self.witness_setup = WitnessSetup(self)
@@ -453,6 +455,7 @@ class Node:
 
     def on_applied(self, ev: Applied) -> None:
         self.replica.on_applied(ev)
+        self.block_sizes.on_applied(ev.key, ev.block_bytes)
         t = self.env.timing
         if ev.problem:
             wait_ms = min(2 * self._apply_wait_ms.get(ev.key, t.retry_min_ms), t.retry_max_ms)
@@ -470,6 +473,7 @@ class Node:
     def _on_applied_here(self, entry: Entry) -> None:
         if entry.key == CLUSTER_KEY:
             self.election.voters_changed()
+            self.block_sizes.propose()
             if isinstance(entry.state, ClusterState):
                 self._forget(entry.state.gone)
             if not self.election.is_voter and self.ledger.formed:

@@ -83,6 +83,7 @@ class ArrayStatus:
     device: str = ""  # the kernel's name of it, if it has one
     bitmap: bool = True  # whether writes are recorded in this node's slot
     nbd_socket: str = ""  # where an embedded array is served
+    block_bytes: int = 0  # the logical block size that applications see; 0: unknown
 
     @property
     def clean(self) -> bool:
@@ -180,7 +181,8 @@ class MdDriver(Protocol):
         missing ones are left out). slot_offset_sectors: where the own bitmap slot lies on
         each member; -1 for none (spectators). Applications are to see `shown_sectors` of the
         state, of the `used_sectors` of each member; `read_only` is for spectators, an
-        array that is read-only by its state has its slot all the same."""
+        array that is read-only by its state has its slot all the same. Its logical block size is
+        the largest of its members', and at least the state's `block_bytes`."""
 
     async def run(self, array: ArrayId) -> None:
         """readonly -> frozen -> clean; applications may use it, writes wait for `activate`.

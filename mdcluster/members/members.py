@@ -365,14 +365,15 @@ class Members:
     async def _larger_blocks(
         self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
     ) -> str:
-        """Which new member of an array has larger blocks than the others ('' for none): md would
-        give them to the array, and what was made for smaller ones would not be found in it."""
+        """Which new member of an array has larger blocks than the others ('' for none): the array
+        would keep them for good, and what was made for smaller ones would not be found in it."""
         state = next((one for one in self.arrays() if one.uuid == array), None)
         if state is None:
             return ""
         paths = [path for m in state.in_sync if (path := self.registry.path_of(m.device))]
         there = await self.registry.look_all(paths)
         block_bytes = max((one.block_bytes for one in there if not one.problem), default=4096)
+        block_bytes = max(block_bytes, state.block_bytes)
         for member, seen in zip(members, looks, strict=True):
             known = state.member(member.device) or state.former(member.device)
             if seen.block_bytes > block_bytes and not known:
@@ -380,7 +381,8 @@ class Members:
                     Code.NEEDS_FORCE,
                     f"{seen.path} has blocks of {seen.block_bytes} bytes, but the array has "
                     f"{block_bytes}: its file systems and partition tables may become "
-                    "unreadable; use --force if they support the larger block size",
+                    "unreadable; use --force if they support the larger block size, which the "
+                    "array then keeps",
                 )
         return ""
 

@@ -295,7 +295,7 @@ class Executor:
         self._queues.put(effect.entry.key, partial(self._apply, effect))
 
     async def _apply(self, effect: Apply) -> None:
-        entry, problem, lost = effect.entry, "", False
+        entry, problem, lost, block_bytes = effect.entry, "", False, 0
         await self._queues.idle((entry.key, "reads"))
         array = ArrayId(entry.key)
         if array in self._unchecked:
@@ -305,6 +305,8 @@ class Executor:
             if not self._runs(array):
                 self._adopted.discard(array)
             await self._arrays.apply(entry)
+            if self._runs(array):
+                block_bytes = self._driver.status(array).block_bytes
             if self._reserving and isinstance(entry.state, ArrayState):
                 self._reserving.applied(entry.state)
         except AdoptedError as error:
@@ -314,7 +316,7 @@ class Executor:
             problem, lost = text_of(error), isinstance(error, MemberLostError)
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
-        self._feed(Applied(entry.key, entry.stamp, problem, lost))
+        self._feed(Applied(entry.key, entry.stamp, problem, lost, block_bytes))
 
     async def _leave(self, effect: LeaveArray) -> None:
         """An array that cannot be stopped by force takes the node with it: others count on it."""

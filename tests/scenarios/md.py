@@ -141,7 +141,9 @@ class Md(Peer):
         elif not problem:
             self.md.pop(state.uuid, None)
             self.holds.pop(state.uuid, None)
-        return ev.Applied(effect.entry.key, effect.entry.stamp, problem)
+        used = state.writable if state.uuid in self.md else ()
+        block_bytes = max((self.disk(m.device).block_bytes for m in used), default=0)
+        return ev.Applied(effect.entry.key, effect.entry.stamp, problem, block_bytes=block_bytes)
 
     def _leave(self, effect: fx.LeaveArray, problem: str) -> ev.Event:
         if effect.array in self.busy_arrays and not effect.force:

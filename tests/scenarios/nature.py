@@ -249,6 +249,9 @@ class Nature:
         for name in self.hosts:
             self._live(name).core.keeper.re_adder.delay_ms = int(delay_ms)
 
+    def do_block_size(self, device, block_bytes):
+        self.world.disks[device].block_bytes = int(block_bytes)
+
     def do_overtaking(self):
         """Writes may overtake their bitmap bits on every host, as with the kernel driver."""
         self.world.overtaking = True

@@ -37,6 +37,7 @@ class Disk:
     stamp: Stamp = ZERO
     entry: Entry | None = None  # the last commit written to it
     nonce: bytes = b""
+    block_bytes: int = 512
     plain: bool = False  # a superblock without the guard bit: stock mdadm takes it
     fails_for: set[str] = field(default_factory=set)  # hosts; '*': for everybody
     wrong_at: set[str] = field(default_factory=set)  # hosts where its path leads elsewhere

@@ -27,6 +27,7 @@ from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.tracks import Commit, Stage, Track
 from mdcluster.core.ledger import is_quorum
+from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import SHUTDOWN_TIMER, Departures
 from mdcluster.core.local.feeding import Feeding
 from mdcluster.core.local.holds import Holds
@@ -50,7 +51,7 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.node import Node
-from mdcluster.core.rules import arrays, bitmaps, snapshots
+from mdcluster.core.rules import arrays, bitmaps, crash_repair, snapshots
 from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.timing import Timing
 from tests.sim import (
@@ -59,6 +60,7 @@ from tests.sim import (
     exclusive,
     hiccups,
     hosts,
+    overtaking,
     readding,
     retiming,
     scenes,
@@ -124,6 +126,16 @@ def _without_shut(call: Callable[..., None]) -> Callable[..., None]:
         self._env.emit(*kept)
 
     return without
+
+
+_OVERTAKING = {"overtaking": True, "quirks": Quirks(kernel_md=True)}
+
+
+def _fail_as_if_repaired(state, change, context):
+    failed = arrays._fail(replace(state, repair_sectors=None), change, context)
+    if isinstance(failed, str):
+        return failed
+    return replace(failed, repair_sectors=state.repair_sectors)
 
 
 def _ack_at_once(self: Replica, sender: NodeId, msg: Replicate) -> None:
@@ -495,6 +507,31 @@ PLANTED: dict[str, Planted] = {
             hosts=5,
         ),
         "(6)",
+    ),
+    "no_repair_after_a_crash": Planted(
+        ((crash_repair, "settle_repair", crash_repair.cancel_repair),),
+        scenes.mix_of(overtaking.crashes, **_OVERTAKING),
+        "differs with no bit",
+    ),
+    "bits_trusted_after_a_crash": Planted(
+        ((crash_repair, "_distrust_bits", lambda member: member),),
+        scenes.mix_of(overtaking.crashes_while_a_member_is_out, disks=3, **_OVERTAKING),
+        "acknowledged was",
+    ),
+    "re_add_goes_on_by_lost_bits": Planted(
+        ((Pass, "_marks_all", property(lambda self: self.kind is SyncKind.RESYNC)),),
+        scenes.mix_of(overtaking.crashes_as_a_member_returns, disks=3, **_OVERTAKING),
+        "acknowledged was",
+    ),
+    "unrepaired_member_returns_by_its_bits": Planted(
+        ((arrays, "_HANDLERS", arrays._HANDLERS | {FailMember: _fail_as_if_repaired}),),
+        scenes.mix_of(overtaking.member_fails_before_the_repair, disks=3, **_OVERTAKING),
+        "differs with no bit",
+    ),
+    "block_size_is_not_recorded": Planted(
+        ((BlockSizes, "propose", lambda self: None),),
+        scenes.mix_of(scenes.nothing_more, quirks=Quirks(block_bytes=4096), quiet_us=3_000_000),
+        "block size",
     ),
     "all_move_holds_at_once": Planted(
         ((Announcer, "_has_turn", lambda self, life: True),),

@@ -454,7 +454,8 @@ class ArrayShell(Copying):
         self.world.check.applied(self.host, entry, problem)
         # For a member that the kernel has set faulty, the planner refuses before md does.
         lost = problem == LAST_GOOD and self.world.quirks.embedded
-        self.done(effect, Applied(entry.key, entry.stamp, problem, lost))
+        block_bytes = self.world.quirks.block_bytes if self.md(ArrayId(entry.key)) else 0
+        self.done(effect, Applied(entry.key, entry.stamp, problem, lost, block_bytes))
 
     def _bring(self, state: ArrayState) -> str:
         host = self.host

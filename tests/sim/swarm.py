@@ -119,6 +119,7 @@ def random_mix(seed: int) -> Mix:
     mix.bitmap = "toggle_bitmap" not in admin or late_rng.random() < 0.7
     mix.faults += ("store_slow",) * (late_rng.random() < SLOW_STORES)
     quirks.stalls = late_rng.random() < 0.5
+    quirks.block_bytes = 4096 if seed % 11 == 0 else 512
     mix.overtaking = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
     if mix.overtaking:
         mix.quiet_us += 30 * SECOND_US  # the writer role visits the nodes of each array once more
@@ -317,8 +318,9 @@ class Run:
         waits = [f"{uuid} is still"] if state.still else []
         if state.sync is not None or state.resync_sectors is not None:
             waits.append(f"{uuid} resyncs: {state.sync}, {state.resync_sectors}")
-        if state.repair_sectors is not None:
-            waits.append(f"{uuid} is to be repaired from {state.repair_sectors}")
+        unrecorded = state.block_bytes != self.world.quirks.block_bytes
+        waits += [f"{uuid} has not recorded its block size"] * unrecorded
+        waits += [f"{uuid} is to be repaired"] * (state.repair_sectors is not None)
         if state.former_sectors is not None:
             waits.append(f"{uuid} has two sizes: {state.former_sectors}, {state.size_sectors}")
         if any(slot.dirty for slot in state.slots):

@@ -87,6 +87,7 @@ class Quirks:
     keeps_needed: bool = False  # md keeps NEEDED bits until it copies them itself
     kernel_md: bool = False  # md recovers first, and takes no position with a bitmap
     chunk_blocks: int = 1  # of the bitmap
+    block_bytes: int = 512  # the logical block size that md gives every array
     window_max_blocks: int = 32
     serial_holds: bool = False  # two hosts must never move holds at once (kernels before 6.7)
     jams: bool = False  # a failure while a hold is moved keeps md from all else (their raid10)

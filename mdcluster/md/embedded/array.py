@@ -81,7 +81,7 @@ class EmbeddedArray:
         self.has_bitmap = state.writes_bitmap
         self._retrying = 0
         self._turn = itertools.count()
-        self.align_bytes = max([SECTOR_BYTES, *(member.io.align_bytes for member in self.members)])
+        self.align_bytes = max([state.block_bytes, *(one.io.align_bytes for one in self.members)])
         self.bitmap = SlotBitmap(
             self.geometry.array_sectors,
             state.bitmap_chunk_sectors,

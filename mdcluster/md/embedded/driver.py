@@ -457,6 +457,7 @@ class EmbeddedDriver:
             shut=target.shut,
             bitmap=target.has_bitmap,
             nbd_socket=str(running.socket),
+            block_bytes=target.align_bytes,
         )
 
     def arrays(self) -> tuple[ArrayId, ...]:

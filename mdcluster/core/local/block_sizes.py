@@ -1,0 +1,32 @@
+"""Recording the logical block size that md gives an array on this node.
+
+md takes the largest size among the members that it sees at the start. Once that is committed, every
+node starts the array with it, whichever members are left.
+"""
+
+from mdcluster.core.features import required_level
+from mdcluster.core.ledger import Ledger
+from mdcluster.core.local.asks import Asks
+from mdcluster.core.model import ArrayId, Life, RaiseBlockSize
+
+
+class BlockSizes:
+    """Proposes a size that is larger than the committed one, once the feature level allows it."""
+
+    def __init__(self, me: Life, ledger: Ledger, asks: Asks) -> None:
+        self._me, self._ledger, self._asks = me, ledger, asks
+        self._waiting: dict[ArrayId, RaiseBlockSize] = {}
+
+    def on_applied(self, key: str, block_bytes: int) -> None:
+        """An entry was applied. block_bytes: as md has it now; 0 if it does not run that array."""
+        self._waiting.pop(ArrayId(key), None)
+        state = self._ledger.array(key)
+        if state is not None and self._me in state.running and block_bytes > state.block_bytes:
+            self._waiting[state.uuid] = RaiseBlockSize(state.uuid, block_bytes)
+        self.propose()
+
+    def propose(self) -> None:
+        for change in list(self._waiting.values()):
+            if required_level(change) <= self._ledger.cluster.level:
+                del self._waiting[change.array]
+                self._asks.own(change, lambda *_: None)  # if refused, the next commit repeats it
