@@ -14,7 +14,9 @@
 
 Rules of this file: a round waits for its listed lives only, and only until its deadline; a
 life that was fenced is not waited for; a round that fails is abandoned everywhere, and the
-nonces are taken back.
+nonces are taken back. A life is not asked to prepare before it has applied a commit that stops the
+array there: it would take the round to mean that the stop was abandoned, and a delayed older commit
+could then restart the array.
 """
 
 from collections.abc import Callable
@@ -92,6 +94,7 @@ class Rounds:
         self._term = 0
         self._op = 0
         self.rounds: dict[int, Round] = {}
+        self.missed_stop: Callable[[ArrayId, Life], bool] = lambda _array, _life: False
         self._abandoned: dict[int, None] = {}  # the latest, oldest first
 
     def begin_term(self, term: int) -> None:
@@ -195,6 +198,8 @@ class Rounds:
             self._check(round_)
 
     def _send(self, round_: Round, life: Life, message: Prepare | Probe) -> None:
+        if isinstance(message, Prepare) and self.missed_stop(round_.array, life):
+            return  # the round's timer asks again
         if isinstance(message, Prepare) and life.node == round_.named_on:
             message = replace(message, named=True)
         self._env.send(life.node, message)

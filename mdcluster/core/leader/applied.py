@@ -14,7 +14,7 @@ Rules of this file:
 from collections.abc import Iterable
 
 from mdcluster.core.env import Env
-from mdcluster.core.leader.tracks import OPEN_MAX, Commit, Track
+from mdcluster.core.leader.tracks import OPEN_MAX, Commit, Stage, Track
 from mdcluster.core.membership import Membership
 from mdcluster.core.messages import ApplyAck, Others
 from mdcluster.core.model import ZERO, ArrayState, ClusterState, Life, NodeId
@@ -70,6 +70,14 @@ class AppliedBy:
             if life not in self._membership.fenced
             and track.applied_by.get(life, ZERO) < commit.entry.stamp
         )
+
+    def missed_stop(self, track: Track, life: Life) -> bool:
+        """Whether a commit has stopped the array on this life, and the life has not applied it."""
+        pending = track.entry if track.stage is Stage.REPLICATING else None
+        if pending and _lists(track.before, life) and not _lists(pending.state, life):
+            return True
+        stops = (commit for commit in track.open if not _lists(commit.entry.state, life))
+        return any(life in self.missing(track, commit) for commit in stops)
 
     def others(self, track: Track, node: NodeId) -> Others:
         """How far all but this node are with what is open."""
@@ -148,6 +156,10 @@ def _is_critical(track: Track) -> bool:
     state = track.committed.state if track.committed else None
     repair = isinstance(state, ArrayState) and not state.still and needs_sync(state) is not None
     return track.blocks_writes or repair or len(track.open) >= OPEN_MAX
+
+
+def _lists(state: ArrayState | ClusterState | None, life: Life) -> bool:
+    return isinstance(state, ArrayState) and life in state.running
 
 
 def _runners(track: Track) -> tuple[Life, ...]:

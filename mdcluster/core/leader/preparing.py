@@ -86,6 +86,11 @@ class Preparing:
         self._local_fault = local_fault
         self._note_missing = note_missing
         self.commits: Commits  # set by the composer: the two know each other
+        rounds.missed_stop = self._missed_stop
+
+    def _missed_stop(self, array: ArrayId, life: Life) -> bool:
+        track = self.commits.tracks.get(array)
+        return track is not None and self.commits.applied.missed_stop(track, life)
 
     def start(self, track: Track, ask: Ask) -> bool:
         """Begin the round this proposal needs; False if it needs none."""
