@@ -10,7 +10,10 @@ from mdcluster.metadata.errors import ForkedError, Where
 from mdcluster.metadata.scan import Member, read_member
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES
 
-ADVICE: Final = "keep both, and choose one with mdcadm --resolve-fork"
+ADVICE: Final = (
+    "keep both, and choose one with mdcadm --resolve-fork (a disk that left the array before a "
+    "--release can also look like this; then mdcadm --why reports no fork)"
+)
 
 
 def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
