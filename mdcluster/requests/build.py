@@ -152,9 +152,22 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> 
                 f"{shown(name)} is not a member of array {state.name}: {_whose(seen, arrays)}"
             )
     listed = {looks[name].device for name in args.devices}
+    if listed and not state.running and listed.isdisjoint(m.device for m in state.in_sync):
+        raise RequestError(_only_outdated(state, args.devices))
     unlisted = (m.device for m in state.writable if m.role >= 0 and m.device not in listed)
     omit = tuple(unlisted) if listed and not state.running else ()
     return Wish(StartArray(state.uuid, args.force, args.run, args.readonly, omit=omit), args.force)
+
+
+def _only_outdated(state: ArrayState, devices: Sequence[str]) -> Reason:
+    name, paths = state.name, " ".join(map(shown, devices))
+    return Reason(
+        Code.PREPARE_FAILED,
+        f"cannot start {name} from {paths}, even with --force: no member in sync is named",
+        f"name the members in sync too (see mdcadm --detail {name}). If they are permanently "
+        f"lost, --stop and --forget {name}, then --adopt --force the member that failed last; "
+        "every write since its failure is lost",
+    )
 
 
 def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> ArrayState:

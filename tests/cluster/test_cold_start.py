@@ -131,7 +131,7 @@ def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) 
         )
         cluster.until(lambda: cluster.detail("r").running == (), "the old lives have ended")
         args = AssembleArgs(str(uuid.uuid4()), "r", (str(story.images[2]),))
-        with pytest.raises(RefusedError, match=r"is missing .*none of 1 devices here shows"):
+        with pytest.raises(RefusedError, match="no member in sync is named"):
             cluster["a"].ask(Verb.ASSEMBLE, args)
         assert cluster.serving("r") == set()
         for image in story.images[:2]:
