@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute
+from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.fence import checks
 from mdcluster.fence.build import absent
@@ -19,6 +19,7 @@ ROOT = Path("/")
 CHRONY: Final = ("etc/chrony.conf", "etc/chrony/chrony.conf", "etc/chrony/conf.d/*.conf")
 SLEW_PPM: Final = 83333.333
 """By how much chronyd may change the rate, unless it is told otherwise: chrony.conf(5)."""
+UNORDERED_FLUSH_SINCE: Final = (6, 12)
 
 
 def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
@@ -27,6 +28,7 @@ def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[st
     yield from _fencing(settings, settings_file)
     if settings.driver.kind == "kernel":
         yield from _error_gates(settings)
+    yield from _volatile_caches(settings)
     if settings.driver.kind == "kernel" and kernel_version() not in TESTED_KERNELS:
         running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
         yield (
@@ -58,10 +60,38 @@ def _fencing(settings: Settings, settings_file: Path | None) -> Iterator[str]:
     if fence.agent is not None:
         yield from checks.agent_warnings(fence.agent, metadata, settings_file)
     yield from stall_warnings(longest_stall_ms(settings, metadata), fence.stall_limit_ms, ROOT)
-    members = candidates((), load_places(settings.paths.state_dir / PLACES).values())
+    yield from checks.timeout_warnings(settings, _likely_members(settings))
+    yield from checks.reservation_warnings(fence.reservations, _known_members(settings))
+
+
+def _known_members(settings: Settings) -> list[str]:
+    return list(candidates((), load_places(settings.paths.state_dir / PLACES).values()))
+
+
+def _likely_members(settings: Settings) -> list[str]:
+    """Before the first array, the devices that the settings name."""
     named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
-    yield from checks.timeout_warnings(settings, members or candidates(named))
-    yield from checks.reservation_warnings(fence.reservations, members)
+    return _known_members(settings) or list(candidates(named))
+
+
+def _volatile_caches(settings: Settings) -> Iterator[str]:
+    """md_flush_request lets a write go without waiting for the flush that must precede it."""
+    if settings.driver.kind != "kernel" or kernel_version() < UNORDERED_FLUSH_SINCE:
+        return
+    if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
+        yield (
+            f"volatile write cache on {', '.join(paths)}: since Linux 6.12 md does not wait for "
+            "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
+            "a file system; switch the cache off (for SCSI: sdparm --clear=WCE --save DISK), or "
+            "see WRITE-CACHES.md for other cures"
+        )
+
+
+def _has_volatile_cache(path: str) -> bool:
+    if (device := sysfs_dir(path)) is None:
+        return False
+    disk = device.parent if attribute(device, "partition") else device
+    return attribute(disk, "queue/write_cache") == "write back"
 
 
 def _fast_clock(drift_ppm: int) -> Iterator[str]:

@@ -36,6 +36,7 @@ HELP = {
     "array_sync_position_bytes": "Position of the running or pending sync.",
     "array_sync_end_bytes": "Position at which the sync ends.",
     "array_sync_speed_bytes_per_second": "Speed of the sync.",
+    "array_crash_repair_remaining_bytes": "What the repair after a host crash has yet to compare.",
     "array_mismatch_bytes": "Mismatches found by the latest check or repair, complete or not.",
     "array_last_check_timestamp_seconds": "Start of the last complete check or repair.",
     "array_last_check_mismatch_bytes": "Mismatches found by the last complete check or repair.",
@@ -108,6 +109,9 @@ def _array(array: ArrayDetail, suspended_s: float) -> Samples:
         yield "array_sync_position_bytes", labels, sync.position_sectors * SECTOR_BYTES
         yield "array_sync_end_bytes", labels, sync.end_sectors * SECTOR_BYTES
         yield "array_sync_speed_bytes_per_second", labels, sync.speed_kib * 1024
+    if repair := array.crash_repair:
+        left_sectors = repair.end_sectors - repair.position_sectors
+        yield "array_crash_repair_remaining_bytes", name, left_sectors * SECTOR_BYTES
     if check := array.last_check:
         labels = {**name, "kind": check.kind.value}
         yield "array_last_check_timestamp_seconds", labels, check.started_s

@@ -38,3 +38,8 @@ async def test_plans_are_carried_out_by_the_real_driver(lab: EmbeddedLab) -> Non
         status = lab.driver.status(ARRAY) if lab.driver.arrays() else None
         assert plan(status, target, me, paths, slot_offset_sectors=SLOT_SECTORS[0]) == ()
     assert lab.driver.arrays() == ()
+
+
+async def test_the_recorded_block_size_holds_whatever_the_members_have(lab):
+    await lab.start(replace(array(), block_bytes=8192))
+    assert lab.driver.status(ARRAY).block_bytes == 8192
