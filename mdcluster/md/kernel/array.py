@@ -29,6 +29,7 @@ from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.bits import AGE_S, OwnSlot
+from mdcluster.md.kernel.block_size import start_readonly
 from mdcluster.md.kernel.failure import GatePolicy, Position
 from mdcluster.md.kernel.flushes import flush
 from mdcluster.md.kernel.gates import Gates
@@ -213,7 +214,7 @@ class KernelArray(KernelMembers):
         """What was set before is in force before anybody can write."""
         if self.dir.state not in ("inactive", "clear"):
             return
-        self.dir.write("array_state", "readonly")
+        start_readonly(self.dir, self.state.block_bytes, (path for _, path in self._due))
         if self.read_only:
             self._set_up()
         else:

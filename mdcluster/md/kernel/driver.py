@@ -40,6 +40,7 @@ from mdcluster.md.driver import (
     SyncStep,
 )
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
+from mdcluster.md.kernel.block_size import block_bytes_of
 from mdcluster.md.kernel.failure import GatePolicy, Phase
 from mdcluster.md.kernel.flushes import FlushMonitor
 from mdcluster.md.kernel.gate_device import remove_unused_gates
@@ -661,6 +662,7 @@ class KernelDriver:
             shut=target.shut,
             bitmap=target.slot is not None,
             device=target.dir.name,
+            block_bytes=block_bytes_of(target.dir),
         )
 
     def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
