@@ -337,7 +337,8 @@ class KernelDriver:
 
     async def _cut_off(self, running: _Running) -> bool:
         running.array.all_held = True
-        self._hold_again(running.array)
+        if not running.array.waits_at_gate:
+            self._hold_again(running.array)
         try:
             return await self._run(running.array, running.array.cut_off)
         except DriverError as error:
@@ -345,8 +346,16 @@ class KernelDriver:
             return False
 
     async def _hold_for_good(self, running: _Running) -> None:
+        target = running.array
+        for member in target.members.values():
+            if member.gate:
+                member.gate.withdraw()
+        if target.waits_at_gate:  # perhaps for ever, and an unused array can stop all the same
+            target.all_held = True
+            self._hold_again(target)
+            return
         try:
-            await self._hold_writes(running.array, True)
+            await self._hold_writes(target, True)
         except DriverError as error:
             log.warning("array %s: %s", running.array.name, error)  # write-pending holds them, too
 

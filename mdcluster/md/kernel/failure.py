@@ -117,6 +117,7 @@ class MemberFailure:
     retried: bool = False  # in this outage
     reported: bool = False  # the cluster is deciding on its failure
     kept_until_ms: int = 0  # the cluster has said that it is the last copy
+    leaving: bool = False  # this node is leaving the array, and proposes nothing
     paused: bool = False  # this node has no I/O lease
 
     @property
@@ -171,7 +172,7 @@ class MemberFailure:
         retry_ms = self.policy.retry_ms
         if self.phase is not Phase.OUTAGE or self.reported or now_ms < self.outage_ms + retry_ms:
             return False
-        if own.lasted(0) and not self.retried:
+        if self.leaving or (own.lasted(0) and not self.retried):
             return False
         if now_ms < self.kept_until_ms and not all(mirrors) and (gone or own.lasted(0)):
             return False

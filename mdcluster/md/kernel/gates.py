@@ -170,10 +170,16 @@ class Gate:
         if idle:
             threading.Thread(target=self._run, name="gate", daemon=True).start()
 
+    def withdraw(self) -> None:
+        """This node is leaving the array, so no commit will come: only retry from now on."""
+        with self._lock:
+            self.failure.reported, self.failure.leaving = False, True
+
     def end(self) -> None:
-        """Leave the gate as it is from now on."""
+        """Leave the devices as they are from now on."""
         with self._lock:
             self._ended = True
+            self.failure = MemberFailure(self.failure.policy, Phase.RELEASED)
 
     # --- these may wait for the member ---------------------------------------------------------
 

@@ -279,10 +279,12 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     lab.disks.heal()
     await half_done
     with pytest.raises(OSError):
-        await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
+        while True:  # those that succeed before the cut reach both members
+            await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
     os.close(user)
     await stopping
-    assert [lab.data_of(member(n).device).count(DATA) for n in (0, 1)] == [1, 1]
+    first, second = (lab.data_of(member(n).device) for n in (0, 1))
+    assert first == second and first.startswith(DATA)
 
 
 async def test_an_unused_array_stops_over_a_dead_member(lab):
