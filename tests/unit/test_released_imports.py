@@ -156,3 +156,14 @@ for package in sys.argv[1:]:
 def test_any_module_of_a_forwarding_package_can_be_imported_first():
     packages = [f"mdcluster.md.{name}" for name in ("kernel", "embedded", "nbd")]
     subprocess.run([sys.executable, "-c", IMPORT_EACH_FIRST, *packages], check=True)
+
+
+def test_the_flat_names_of_a_kernel_array_lead_to_its_parts(tmp_path):
+    from mdcluster.md.kernel.holds import KernelHolds  # noqa: PLC0415
+    from mdcluster.md.kernel.selftest_bench import trial_state  # noqa: PLC0415
+
+    array = KernelHolds(trial_state(2048), read_only=False, notes_dir=tmp_path, root=tmp_path)
+    array.held_sectors = (8, 16)
+    array.note_copies_all(True)
+    assert (array.ranges.held_sectors, array.record.copies_all) == ((8, 16), True)
+    assert (array.name, array.members, array.held_by_failure()) == ("selftest", {}, "")

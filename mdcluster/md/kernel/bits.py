@@ -10,17 +10,17 @@ that `bitmap_set_bits` has set; what an application has just written is set, but
 import logging
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from mdcluster.md.driver import UNREADABLE_SLOT, DriverError
+from mdcluster.md.kernel.reads import ReadPolicy
+from mdcluster.md.kernel.state import ArrayDevice
+from mdcluster.md.kernel.table import MemberTable
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata import slot
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
-
-if TYPE_CHECKING:
-    from mdcluster.md.kernel.holds import KernelHolds
 
 log = logging.getLogger(__name__)
 
@@ -31,16 +31,22 @@ AGE_S: Final = 5
 _SECTOR: Final = 512
 
 
+class _Parts(Protocol):
+    md: ArrayDevice
+    table: MemberTable
+    reads: ReadPolicy
+
+
 class OwnSlot:
     """offset_sectors: where the slot lies on each member. has_head: whether md wants one there."""
 
-    def __init__(self, array: "KernelHolds", offset_sectors: int, *, has_head: bool) -> None:
+    def __init__(self, array: _Parts, offset_sectors: int, *, has_head: bool) -> None:
         self.offset_sectors = offset_sectors
         self._array = array
-        self._chunk = array.state.bitmap_chunk_sectors
-        self._covered = array.geometry.array_sectors
+        self._chunk = array.md.state.bitmap_chunk_sectors
+        self._covered = array.md.geometry.array_sectors
         self._count = raw.chunk_count(self._covered, self._chunk)
-        self._bytes = array.state.slot_pages * BLOCK
+        self._bytes = array.md.state.slot_pages * BLOCK
         self._needed = bytearray(self._bytes)
         self._head = b""
         if has_head:
@@ -48,13 +54,13 @@ class OwnSlot:
 
     def reaches(self, size_sectors: int) -> bool:
         """Whether the bits of an array with so much of each member fit where the slot lies."""
-        geometry = replace(self._array.geometry, size_sectors=size_sectors)
+        geometry = replace(self._array.md.geometry, size_sectors=size_sectors)
         return raw.slot_bytes(geometry.array_sectors, self._chunk) <= self._bytes
 
     def resize(self) -> None:
         """The array has another size; md has done the same with its bits. What is new it means to
         copy, on every host, and no disk says so (md_bitmap_resize of drivers/md/md-bitmap.c)."""
-        before, self._covered = self._count, self._array.geometry.array_sectors
+        before, self._covered = self._count, self._array.md.geometry.array_sectors
         self._count = raw.chunk_count(self._covered, self._chunk)
         raw.set_range(self._needed, before, max(before, self._count))
         raw.clear_range(self._needed, self._count, 8 * self._bytes)
@@ -72,8 +78,8 @@ class OwnSlot:
         at_bytes = self.offset_sectors * _SECTOR
         if self._head and self._count > 8 * (self._bytes - len(self._head)):
             raise DriverError(
-                f"array {self._array.name}: this kernel needs a {len(self._head)}-byte header in "
-                "each bitmap slot, and there is no room; run mdcadm --release and then --adopt, "
+                f"array {self._array.md.name}: this kernel needs a {len(self._head)}-byte header "
+                "in each bitmap slot, and there is no room; run mdcadm --release and then --adopt, "
                 "or boot a kernel before 6.18"
             )
         try:
@@ -84,7 +90,7 @@ class OwnSlot:
                 with DeviceWriter(path, lambda: None) as writer:  # this node's own: no gate
                     writer.write(at_bytes, data)
         except MetadataError as error:
-            raise DriverError(f"array {self._array.name}: its bitmap slot: {error}") from error
+            raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
     def load(self) -> None:
         """Before md starts: all that it will find set is needed."""
@@ -103,7 +109,7 @@ class OwnSlot:
                 with DeviceWriter(path, lambda: None) as writer:  # this node's own: no gate
                     writer.write(at_bytes, (head + wanted)[: self._bytes])
         except MetadataError as error:
-            raise DriverError(f"array {self._array.name}: its bitmap slot: {error}") from error
+            raise DriverError(f"array {self._array.md.name}: its bitmap slot: {error}") from error
 
     def tell_needed(self) -> None:
         """All over again, to an md that has found the bits set, and takes none of them for that."""
@@ -124,7 +130,7 @@ class OwnSlot:
         bits = raw.union(self._possible_bits(offset) for offset in offsets_sectors)
         # What md has copied in a step that failed it has forgotten, and we count on it still.
         self._tell(raw.extents(raw.union((bits, self._needed)), self._count))
-        self._array.until(lambda: self._has(bits), "md did not write the requested bitmap bits")
+        self._array.md.until(lambda: self._has(bits), "md did not write the requested bitmap bits")
 
     def _has(self, bits: bytes) -> bool:
         """Whether they stand in the own slot."""
@@ -171,32 +177,32 @@ class OwnSlot:
         for first, end in extents:
             word = f"{first}-{end - 1} " if end - first > 1 else f"{first} "
             if len(text) + len(word) > TEXT_BYTES_MAX:
-                self._array.dir.write("bitmap_set_bits", text)
+                self._array.md.dir.write("bitmap_set_bits", text)
                 text = ""
             text += word
             raw.set_range(self._needed, first, end)
         if text:
-            self._array.dir.write("bitmap_set_bits", text)
-        self._array.write_pin()
+            self._array.md.dir.write("bitmap_set_bits", text)
+        self._array.reads.apply()
 
     def _possible_bits(self, offset_sectors: int) -> bytes:
         """What may stand in a slot: anything, under a bad sector."""
         found = self._read(offset_sectors)
         if bad := [path for path, bits in found.items() if bits is None]:
-            log.warning(UNREADABLE_SLOT, self._array.name, bad[0], offset_sectors)
+            log.warning(UNREADABLE_SLOT, self._array.md.name, bad[0], offset_sectors)
             return b"\xff" * self._bytes
         return raw.union(filter(None, found.values()))
 
     def _read(self, offset_sectors: int) -> dict[str, bytes | None]:
         """By path, of all members that md writes the bits to: where a host lost the members in
         sync, its last writes and their bits may have reached one that recovers alone."""
-        members = self._array.members.values()
+        members = self._array.table.members.values()
         paths = [m.path for m in members if m.entry.role >= 0 and not m.failed]
         try:
             return {path: self._bits_on(path, offset_sectors) for path in paths}
         except MetadataError as error:
             raise DriverError(
-                f"array {self._array.name}: bitmap slot at sector {offset_sectors}: {error}"
+                f"array {self._array.md.name}: bitmap slot at sector {offset_sectors}: {error}"
             ) from error
 
     def _bits_on(self, path: str, offset_sectors: int) -> bytes | None:

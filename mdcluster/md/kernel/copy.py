@@ -7,7 +7,8 @@ from typing import Final
 
 from mdcluster.core.model import LOOKING, SyncKind
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.state import Attached, KernelState
+from mdcluster.md.kernel.attached import Attached
+from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.raid import Piece, differing_sectors
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
@@ -25,7 +26,7 @@ class RefusedError(DriverError):
 
 
 def copy(
-    array: KernelState,
+    array: MemberTable,
     lo_sectors: int,
     hi_sectors: int,
     check: Callable[[], None],
@@ -66,7 +67,7 @@ def copy(
     return copied, different
 
 
-def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
+def complete(array: MemberTable, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
     """To a member that stays in use: what it has refused of writes that others in sync have.
 
     Then they may end well. In a raid10 whose disks are no multiple of its copies a member can have
@@ -84,7 +85,7 @@ def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, 
             places = {copy.role: copy.offset_sectors for copy in piece.copies}
             at = places.get(member.entry.role, hi)
             begin, end = max(lo, at), min(hi, at + piece.length_sectors)
-            sources = [m for m in array.counting_beside(member) if m.entry.role in places]
+            sources = [m for m in array.in_sync_besides(member) if m.entry.role in places]
             if begin >= end:
                 continue
             if not sources:
@@ -100,7 +101,7 @@ def complete(array: KernelState, member: Attached, refused: Iterable[tuple[int, 
 
 
 def _rescue(
-    array: KernelState, member: Attached, mirror: Attached, span: tuple[int, int], shift: int
+    array: MemberTable, member: Attached, mirror: Attached, span: tuple[int, int], shift: int
 ) -> None:
     """Copy the part of `span` that the mirror has not refused too; there it lies `shift` later."""
     if mirror not in array.members.values():

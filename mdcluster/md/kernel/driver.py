@@ -1,11 +1,8 @@
 """The kernel's md as a driver of the port: arrays that other programs use as /dev/md/NAME.
 
-What is done to an array stands in :mod:`mdcluster.md.kernel.array` (its life), `kernel_members`,
-`kernel_holds` (what waits, reads), `kernel_sync` (copying), `kernel_bits` (the bitmap) and
-`kernel_watch` (failures, held writes). Here each call gets its thread: those of one array run one
-after the other, but for holds, which drain writes that may need the next call, and for copying. A
-thread that the kernel does not give back is lost, and said so; nothing waits for it longer than
-its deadline.
+The work is done by the parts of :class:`mdcluster.md.kernel.array.KernelArray`, which block. Here
+each call gets a thread and a deadline. The calls of one array run one after the other, except for
+copying, gates and suspended ranges, which can wait for writes that need the next call.
 """
 
 import asyncio
@@ -39,13 +36,13 @@ from mdcluster.md.driver import (
     Identity,
     SyncStep,
 )
+from mdcluster.md.kernel.admission import PendingError
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
 from mdcluster.md.kernel.block_size import block_bytes_of
 from mdcluster.md.kernel.failure import GatePolicy, Phase
 from mdcluster.md.kernel.flushes import FlushMonitor
 from mdcluster.md.kernel.gate_device import remove_unused_gates
 from mdcluster.md.kernel.gates import Gates
-from mdcluster.md.kernel.holds import PendingError
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
 from mdcluster.md.kernel.read_only import block_reads
@@ -145,7 +142,7 @@ class KernelDriver:
 
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
         running = self._arrays.get(array)
-        members = running.array.members.values() if running else ()
+        members = running.array.table.members.values() if running else ()
         return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
@@ -195,12 +192,12 @@ class KernelDriver:
         try:
             await self._workers.run(_settling(target), self._hold_deadline_ms, target.settle)
         except AccessLateError:
-            if not target.has_reason_to_wait:
+            if not target.table.has_reason_to_wait:
                 raise
             log.warning(
                 "array %s: taken over, but md is waiting for an unresponsive or failed disk; "
                 "changes are delayed until that I/O ends",
-                target.name,
+                target.md.name,
             )
 
     async def _settled(self, target: KernelArray) -> None:
@@ -231,7 +228,9 @@ class KernelDriver:
         await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
         running = _Running(array, Watch(array, self._reporter(state.uuid)))
         self._arrays[state.uuid] = running
-        array.failure_due = running.watch.start  # `run` waits if a gate closes while md starts
+        array.table.failure_due = (
+            running.watch.start
+        )  # `run` waits if a gate closes while md starts
 
     def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
@@ -264,7 +263,7 @@ class KernelDriver:
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
         running = self._of(array)
         target = running.array
-        if target.read_only or target.shut == on:
+        if target.md.read_only or target.md.shut == on:
             return
         if on and running.sync is not None:
             await self._run(target, running.sync.interrupt)
@@ -274,29 +273,29 @@ class KernelDriver:
         """As patient as `stop` with a program that only probes the array."""
         target = self._of(array).array
         end_s = time.monotonic() + self._patience_s
-        key = f"openers of {target.dir.name}"
-        find = partial(find_opener, target.device_path, self._root)
+        key = f"openers of {target.md.dir.name}"
+        find = partial(find_opener, target.md.device_path, self._root)
         while True:
             opener = await self._workers.run(key, self._deadline_ms, find)
-            why = opener.text if opener else target.held_by_failure()
+            why = opener.text if opener else target.table.held_by_failure()
             if not why or (opener and opener.lasting) or time.monotonic() >= end_s:
-                return why and f"array {target.name} is in use on this node ({why})"
+                return why and f"array {target.md.name} is in use on this node ({why})"
             await asyncio.sleep(PROBED_TRY_S)
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.set_bitmap(slot_offset_sectors, chunk_sectors))
+        await self._run(target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """With force: new writes are suspended, and once those under way have ended, all I/O
         fails. The array is stopped when its users have closed it."""
         running = self._of(array)
         target = running.array
-        if not force and target.held_by_failure():
+        if not force and target.table.held_by_failure():
             raise ArrayBusyError(
-                f"array {target.name}: a member failure has not been applied on every node yet"
+                f"array {target.md.name}: a member failure has not been applied on every node yet"
             )
         if running.sync is not None:
             await self.stop_sync(array)
@@ -304,7 +303,7 @@ class KernelDriver:
             await self._hold_for_good(running)
         again_s = STOP_AGAIN_S
         stop = partial(self._stop, running, 0 if force else self._patience_s)
-        cut_off = target.read_only or target.shut
+        cut_off = target.md.read_only or target.md.shut
         while True:
             try:
                 clean = await self._run(target, stop)
@@ -327,7 +326,7 @@ class KernelDriver:
     def _stop(self, running: _Running, patience_s: float) -> bool:
         """md writes its bitmap as it stops, so paused gates open if the array is unused."""
         target = running.array
-        if running.paused and find_opener(target.device_path, self._root) is None:
+        if running.paused and find_opener(target.md.device_path, self._root) is None:
             target.pause_gates(False)
         try:
             return target.stop(patience_s)
@@ -336,28 +335,32 @@ class KernelDriver:
             raise
 
     async def _cut_off(self, running: _Running) -> bool:
-        running.array.all_held = True
-        if not running.array.waits_at_gate:
+        running.array.ranges.all_held = True
+        if not running.array.table.waits_at_gate:
             self._hold_again(running.array)
         try:
             return await self._run(running.array, running.array.cut_off)
         except DriverError as error:
-            log.error("array %s: cannot make its I/O fail: %s", running.array.name, error)
+            log.error("array %s: cannot make its I/O fail: %s", running.array.md.name, error)
             return False
 
     async def _hold_for_good(self, running: _Running) -> None:
         target = running.array
-        for member in target.members.values():
+        for member in target.table.members.values():
             if member.gate:
                 member.gate.withdraw()
-        if target.waits_at_gate:  # perhaps for ever, and an unused array can stop all the same
-            target.all_held = True
+        if (
+            target.table.waits_at_gate
+        ):  # perhaps for ever, and an unused array can stop all the same
+            target.ranges.all_held = True
             self._hold_again(target)
             return
         try:
             await self._hold_writes(target, True)
         except DriverError as error:
-            log.warning("array %s: %s", running.array.name, error)  # write-pending holds them, too
+            log.warning(
+                "array %s: %s", running.array.md.name, error
+            )  # write-pending holds them, too
 
     async def close(self) -> None:
         """Let go of all arrays: they run on in the kernel, a spectator's with reads blocked."""
@@ -374,19 +377,19 @@ class KernelDriver:
 
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
-            running.array.committed(state)
+            running.array.failures.committed(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target = self._of(array).array
-        members = (target.members.get(device) for device in devices)
+        members = (target.table.members.get(device) for device in devices)
         if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
-            key = f"release of {target.dir.name}"  # `hasten` may be late with other members
-            release = partial(target.hasten, frozenset(held), free=True)
+            key = f"release of {target.md.dir.name}"  # `hasten` may be late with other members
+            release = partial(target.failures.hasten, frozenset(held), free=True)
             await self._workers.run(key, self._deadline_ms, release, _move_goes_on(target))
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.fail(device, DEVICES_S))
+        await self._run(target, lambda: target.failures.fail(device, DEVICES_S))
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
         """Drains first: md would complete a write that is still queued for the faulty member."""
@@ -395,85 +398,87 @@ class KernelDriver:
         def drain_and_fail() -> None:
             with ExitStack() as suspended:
                 with suppress(PendingError):  # md is blocking writes already
-                    suspended.enter_context(target.whole_held())
-                target.fail(device, DEVICES_S)
+                    suspended.enter_context(target.ranges.all_suspended())
+                target.failures.fail(device, DEVICES_S)
 
         await self._run(target, drain_and_fail)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
         target, failed = self._of(array).array, frozenset(failed)
         if free:
-            target.also_free(failed)
-        hasten = partial(target.hasten, failed, free=free)
-        key = f"hasten {target.dir.name}"
+            target.blocked.add_failed(failed)
+        hasten = partial(target.failures.hasten, failed, free=free)
+        key = f"hasten {target.md.dir.name}"
         if not self._workers.is_late(key):  # else the one before is still at it
             await self._workers.run(key, self._hold_deadline_ms, hasten)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.unblock(device))
+        await self._run(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
         """What could not be held while a failure was pending is held before writes go on."""
         target = self._of(array).array
         self._hold_again(target)
-        await self._run(target, target.activate)
+        await self._run(target, target.admission.activate)
         await self._add_gates(self._of(array))
 
     async def _add_gates(self, running: _Running) -> None:
         """To members that an earlier daemon attached without; those left out get another turn."""
         target = running.array
-        for member in target.ungated:
-            busy = running.sync or target.recovering or target.in_outage
-            if busy or running.paused or target.shut or not target.activated:
+        for member in target.table.ungated:
+            busy = running.sync or target.table.recovering or target.table.in_outage
+            if busy or running.paused or target.md.shut or not target.admission.activated:
                 return
             with suppress(PendingError):
-                await self._run(target, partial(target.add_gate, member), ADD_GATE_MS)
+                await self._run(target, partial(target.roles.add_gate, member), ADD_GATE_MS)
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.remove(device))
+        await self._run(target, lambda: target.roles.remove(device))
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
         running = self._of(array)
         target = running.array
         if running.sync is not None:
             await self._run(target, running.sync.interrupt)
-        await self._run(target, lambda: target.add(member, path))
+        await self._run(target, lambda: target.roles.add(member, path))
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         target = self._of(array).array
-        if target.is_old_md and not reshape:
+        if target.md.is_old_md and not reshape:
             return ""
-        key = f"members of {target.dir.name}"  # what is done to the array need not wait for this
-        return await self._workers.run(key, self._deadline_ms, target.why_not_change)
+        key = f"members of {target.md.dir.name}"  # what is done to the array need not wait for this
+        return await self._workers.run(key, self._deadline_ms, target.table.why_not_change)
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         target, devices = self._of(array).array, tuple(devices)
-        await self._run(target, lambda: target.take_in(devices))
+        await self._run(target, lambda: target.roles.take_in(devices))
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.set_raid_disks(raid_disks))
+        await self._run(target, lambda: target.shape.set_raid_disks(raid_disks))
 
     async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
         target = self._of(array).array
-        await self._run(target, lambda: target.set_size(size_sectors, shown_sectors))
+        await self._run(target, lambda: target.shape.set_size(size_sectors, shown_sectors))
 
     # --- holds, reads, bits ----------------------------------------------------------------------
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._of(array).array
         empty = lo_sectors >= hi_sectors
-        target.held_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
-        why = target.unanswered  # md would wait for those writes, before 6.7 under its lock
+        target.ranges.held_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
+        why = (
+            target.admission.why_writes_wait
+        )  # md would wait for those writes, before 6.7 under its lock
         if why and not empty:
-            raise DriverError(f"array {target.name}: {why}")
+            raise DriverError(f"array {target.md.name}: {why}")
         if not why:  # else `activate` sees to it
             await self._suspend(target)
 
     def write_count(self, array: ArrayId) -> int | None:
-        return self._of(array).array.dir.write_count
+        return self._of(array).array.md.dir.write_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
         """Reads wait too, at the gates. Those close last, so that md can finish its writes."""
@@ -489,41 +494,43 @@ class KernelDriver:
         finally:
             self._tasks.add(holding)
             holding.add_done_callback(self._tasks.discard)
-        if holding.done() or not running.array.waits_at_gate:
+        if holding.done() or not running.array.table.waits_at_gate:
             await holding
 
     async def _pause_gates(self, running: _Running) -> None:
         """An array that does not run yet has to read its bitmap first."""
         target = running.array
-        if any(m.gate for m in target.members.values()) and target.dir.state != "inactive":
-            key = f"gates of {target.dir.name}"
+        if any(m.gate for m in target.table.members.values()) and target.md.dir.state != "inactive":
+            key = f"gates of {target.md.dir.name}"
             await self._workers.run(
                 key, self._deadline_ms, lambda: target.pause_gates(running.paused), lambda: True
             )
 
     async def _hold_writes(self, target: KernelArray, on: bool) -> None:
-        target.all_held = on
-        if not target.unanswered:  # else all wait anyway, until `activate`, which sees to this
+        target.ranges.all_held = on
+        if (
+            not target.admission.why_writes_wait
+        ):  # else all wait anyway, until `activate`, which sees to this
             await self._suspend(target)
 
     async def _suspend(self, target: KernelArray) -> None:
         """An array that does not run yet takes it when it starts."""
-        if target.read_only or not target.dir.exists() or target.dir.state == "inactive":
+        if target.md.read_only or not target.md.dir.exists() or target.md.dir.state == "inactive":
             return
-        key = f"suspended range of {target.dir.name}"
+        key = f"suspended range of {target.md.dir.name}"
         try:
             await self._workers.run(
                 key,
                 self._hold_deadline_ms,
-                partial(target.suspend, self._hold_deadline_ms / 1000),
+                partial(target.ranges.suspend, self._hold_deadline_ms / 1000),
                 _move_goes_on(target),
             )
         except AccessLateError as error:
-            if why := target.held_by_failure() or target.unanswered:
-                raise DriverError(f"array {target.name}: failure pending: {why}") from None
+            if why := target.table.held_by_failure() or target.admission.why_writes_wait:
+                raise DriverError(f"array {target.md.name}: failure pending: {why}") from None
             if not await self._comes_back(key):
                 raise HungError(
-                    f"array {target.name}: md hung while moving a suspended range: {error}"
+                    f"array {target.md.name}: md hung while moving a suspended range: {error}"
                 ) from None
             await self._suspend(target)
 
@@ -538,14 +545,14 @@ class KernelDriver:
 
     def _hold_again(self, target: KernelArray) -> None:
         """In a task of its own: Linux 6.12 lets it return only when the array is active again."""
-        if target.read_only or target.holds_as_asked:
+        if target.md.read_only or target.ranges.is_as_requested:
             return
 
         async def again() -> None:
             try:
                 await self._suspend(target)
             except DriverError as error:
-                log.error("array %s: cannot suspend all writes: %s", target.name, error)
+                log.error("array %s: cannot suspend all writes: %s", target.md.name, error)
 
         task = asyncio.create_task(again())
         self._tasks.add(task)
@@ -553,54 +560,54 @@ class KernelDriver:
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
         target = self._of(array).array
-        target.pinned = on
-        if target.dir.state != "inactive":
-            await self._run(target, target.write_pin)
+        target.reads.pinned = on
+        if target.md.dir.state != "inactive":
+            await self._run(target, target.reads.apply)
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
         self._read_leases[array] = until_ms
         if running := self._arrays.get(array):
             if until_ms:
-                running.array.reads_blocked = False
+                running.array.reads.blocked = False
             else:
                 await self._block_reads(running.array)
 
     async def _block_reads(self, target: KernelArray) -> None:
         """An array that does not run yet is blocked by `run`."""
-        if target.read_only and target.dir.exists() and target.dir.state != "inactive":
-            target.reads_blocked = True
-            key = f"reads of {target.dir.name}"
-            await self._workers.run(key, self._deadline_ms, partial(block_reads, target))
+        if target.md.read_only and target.md.dir.exists() and target.md.dir.state != "inactive":
+            target.reads.blocked = True
+            key = f"reads of {target.md.dir.name}"
+            await self._workers.run(key, self._deadline_ms, partial(block_reads, target.table))
 
     async def _block_reads_for_good(self, target: KernelArray) -> None:
         try:
             await self._block_reads(target)
         except (DriverError, AccessLateError, OSError) as error:
-            log.error("array %s: cannot block its reads: %s", target.name, error)
+            log.error("array %s: cannot block its reads: %s", target.md.name, error)
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         target = self._writable(array)
-        lo, hi = target.geometry.array_range(lo_sectors, hi_sectors)
-        slot = target.slot
+        lo, hi = target.md.geometry.array_range(lo_sectors, hi_sectors)
+        slot = target.bitmap.slot
         assert slot is not None
 
         def mark() -> None:
-            with target.marking():
+            with target.roles.marking():
                 slot.set(lo, hi)
-                target.tell_what_it_copies()
+                target.bitmap.mark_what_md_copies()
 
         await self._run(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
         """What a member has missed stands in the own slot, too, for as long as md likes."""
         target = self._writable(array)
-        slot = target.slot
+        slot = target.bitmap.slot
         assert slot is not None
 
         def merge() -> None:
-            with target.marking():
+            with target.roles.marking():
                 slot.merge(slot_offsets_sectors)
-                target.tell_what_it_copies()
+                target.bitmap.mark_what_md_copies()
 
         await self._run(target, merge)
 
@@ -609,9 +616,9 @@ class KernelDriver:
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         running, target = self._of(array), self._writable(array)
         if running.sync is not None:
-            raise DriverError(f"array {target.name}: a {running.sync.kind} was already started")
-        if not 0 <= position_sectors <= target.geometry.size_sectors:
-            raise DriverError(f"array {target.name}: invalid sync position {position_sectors}")
+            raise DriverError(f"array {target.md.name}: a {running.sync.kind} was already started")
+        if not 0 <= position_sectors <= target.md.geometry.size_sectors:
+            raise DriverError(f"array {target.md.name}: invalid sync position {position_sectors}")
         sync = KernelSync(target, kind, position_sectors, self._gate_check)
         await self._run(target, sync.start)
         running.sync = sync
@@ -619,8 +626,8 @@ class KernelDriver:
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
         sync = self._of(array).sync
         if sync is None:
-            raise DriverError(f"array {self._of(array).array.name}: no sync was started")
-        key = f"copying of {self._of(array).array.dir.name}"
+            raise DriverError(f"array {self._of(array).array.md.name}: no sync was started")
+        key = f"copying of {self._of(array).array.md.dir.name}"
         return await self._workers.run(key, SYNC_DEADLINE_MS, lambda: sync.limit(hi_sectors))
 
     async def stop_sync(self, array: ArrayId) -> None:
@@ -637,8 +644,8 @@ class KernelDriver:
         try:
             await self._run(target, sync.stop)
         except AccessLateError as error:
-            if not await self._comes_back(target.dir.name):
-                text = f"array {target.name}: md hung while stopping a sync: {error}"
+            if not await self._comes_back(target.md.dir.name):
+                text = f"array {target.md.name}: md hung while stopping a sync: {error}"
                 raise HungError(text) from None
             await self._run(target, sync.stop)
 
@@ -653,37 +660,37 @@ class KernelDriver:
     def status(self, array: ArrayId) -> ArrayStatus:
         running = self._of(array)
         target, sync = running.array, running.sync
-        lo, hi = target.suspended_sectors
+        lo, hi = target.md.suspended_sectors
         return ArrayStatus(
             array=array,
-            members=target.member_statuses(),
-            write_pending=target.write_pending,
-            thread_idle=target.thread_idle,
-            writes_in_flight=target.writes_in_flight,
+            members=target.table.member_statuses(),
+            write_pending=target.md.write_pending,
+            thread_idle=target.md.thread_idle,
+            writes_in_flight=target.table.writes_in_flight,
             suspend_lo_sectors=lo,
             suspend_hi_sectors=hi,
             sync_kind=sync.kind if sync else None,
             sync_completed_sectors=sync.position_sectors if sync else 0,
-            openers=target.holders,
-            raid_disks=target.state.raid_disks,
-            size_sectors=target.state.size_sectors,
-            shown_sectors=target.shown_sectors,
-            shut=target.shut,
-            bitmap=target.slot is not None,
-            device=target.dir.name,
-            block_bytes=block_bytes_of(target.dir),
+            openers=target.md.holders,
+            raid_disks=target.md.state.raid_disks,
+            size_sectors=target.md.state.size_sectors,
+            shown_sectors=target.md.shown_sectors,
+            shut=target.md.shut,
+            bitmap=target.bitmap.slot is not None,
+            device=target.md.dir.name,
+            block_bytes=block_bytes_of(target.md.dir),
         )
 
     def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
         return [
             (array, member.device)
             for array, running in self._arrays.items()
-            for member in running.array.members.values()
+            for member in running.array.table.members.values()
             if member.in_outage or member.phase is Phase.FAILING
         ]
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
-        return [(a, m.device) for a, one in self._arrays.items() for m in one.array.ungated]
+        return [(a, m.device) for a, one in self._arrays.items() for m in one.array.table.ungated]
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)
@@ -697,7 +704,7 @@ class KernelDriver:
 
     def device_path(self, array: ArrayId) -> str:
         """Where programs find it on this node."""
-        return self._of(array).array.device_path
+        return self._of(array).array.md.device_path
 
     # --- the rest --------------------------------------------------------------------------------
 
@@ -709,27 +716,29 @@ class KernelDriver:
 
     def _writable(self, array: ArrayId) -> KernelArray:
         target = self._of(array).array
-        if target.read_only or target.shut:
-            raise DriverError(f"array {target.name} is read-only on this node")
+        if target.md.read_only or target.md.shut:
+            raise DriverError(f"array {target.md.name} is read-only on this node")
         return target
 
     async def _run(
         self, target: KernelArray, call: Callable[[], T], deadline_ms: int | None = None
     ) -> T:
         return await self._workers.run(
-            target.dir.name, deadline_ms or self._deadline_ms, call, _devices_first(target)
+            target.md.dir.name, deadline_ms or self._deadline_ms, call, _devices_first(target)
         )
 
 
 def _settling(target: KernelArray) -> str:
-    return f"taking over {target.dir.name}"
+    return f"taking over {target.md.dir.name}"
 
 
 def _devices_first(target: KernelArray) -> Callable[[], bool]:
     """Whether md may still come back: a disk that dies can keep it waiting for minutes. A host
     whose md hangs is fenced, and the same disk may keep all hosts waiting."""
     end_s = time.monotonic() + DEVICES_S
-    return lambda: target.waits_at_gate or (time.monotonic() < end_s and target.waits_for_devices)
+    return lambda: (
+        target.table.waits_at_gate or (time.monotonic() < end_s and target.table.waits_for_devices)
+    )
 
 
 def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
@@ -737,10 +746,13 @@ def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
     next node its turn, and two nodes stuck there would wait for each other."""
     end_s = time.monotonic() + DEVICES_S
     return lambda: (
-        target.waits_at_gate
+        target.table.waits_at_gate
         or (
             time.monotonic() < end_s
-            and (target.waits_for_devices or (target.in_the_way and bool(target.held_by_failure())))
+            and (
+                target.table.waits_for_devices
+                or (target.blocked.md_waits and bool(target.table.held_by_failure()))
+            )
         )
     )
 

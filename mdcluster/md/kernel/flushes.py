@@ -5,7 +5,6 @@ to every member that was written since the last one.
 """
 
 import asyncio
-import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -13,7 +12,8 @@ from typing import Final
 
 from mdcluster.core.model import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.state import Attached, KernelState, status_of
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.attached import Attached, flush, status_of
 from mdcluster.workers import AccessLateError, Workers
 
 INTERVAL_S: Final = 2.0
@@ -25,7 +25,7 @@ class FlushMonitor:
 
     def __init__(
         self,
-        arrays: Callable[[], Iterable[KernelState]],
+        arrays: Callable[[], Iterable[KernelArray]],
         report: Callable[[ArrayId, DeviceId, str], None],
         deadline_ms: int,
     ) -> None:
@@ -48,8 +48,10 @@ class FlushMonitor:
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            arrays = (array for array in self._arrays() if not array.read_only)
-            members = {m: array for array in arrays for m in array.members.values() if _in_use(m)}
+            arrays = (array for array in self._arrays() if not array.md.read_only)
+            members = {
+                m: array for array in arrays for m in array.table.members.values() if _in_use(m)
+            }
             written = await asyncio.to_thread(_sectors_written, members)
             self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
             for member, sectors in written.items():
@@ -58,7 +60,7 @@ class FlushMonitor:
                     check = self._check(members[member], member, sectors or 0)
                     self._flushing[member] = asyncio.create_task(check)
 
-    async def _check(self, array: KernelState, member: Attached, sectors: int) -> None:
+    async def _check(self, array: KernelArray, member: Attached, sectors: int) -> None:
         try:
             why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
         except AccessLateError:
@@ -66,11 +68,11 @@ class FlushMonitor:
         finally:
             del self._flushing[member]
         self._flushed_sectors[member] = sectors
-        if not (why and _in_use(member) and member in array.members.values()):
+        if not (why and _in_use(member) and member in array.table.members.values()):
             return
         status = status_of(member)  # what md has noticed, the watcher reports
         if array in self._arrays() and not (status.faulty or status.blocked):
-            self._report(array.state.uuid, member.device, why)
+            self._report(array.md.state.uuid, member.device, why)
 
 
 def _in_use(member: Attached) -> bool:
@@ -89,19 +91,3 @@ def _sectors_written(members: Iterable[Attached]) -> dict[Attached, int | None]:
 def _flush(member: Attached) -> str:
     """Through its gate, which waits out a path error."""
     return flush(member.gate.device.path if member.gate else member.path, member.md_number)
-
-
-def flush(path: str, number: tuple[int, int]) -> str:
-    """Why the flush failed, or ''. The kernel sends none to a write-through device."""
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return ""  # a device that has vanished is handled elsewhere
-    try:
-        if os.fstat(fd).st_rdev == os.makedev(*number):  # or the name was reassigned
-            os.fsync(fd)
-    except OSError as error:
-        return f"flush: {error.strerror}"
-    finally:
-        os.close(fd)
-    return ""

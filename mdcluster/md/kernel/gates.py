@@ -152,7 +152,7 @@ class Gate:
 
     def _restrict(self) -> None:
         position = self.failure.position
-        if position is self._at or self._at in (Position.PASS, Position.ERROR):
+        if self._ended or self._at in (position, Position.PASS, Position.ERROR):
             return
         if position is Position.CLOSED:
             self.device.close()

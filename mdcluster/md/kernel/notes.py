@@ -21,8 +21,8 @@ NOTES_BYTES_MAX: Final = 64 * 1024
 @dataclass(frozen=True, slots=True)
 class Notes:
     """Of one array. members: (major, minor), device and path, by the kernel's names. copies_all:
-    see :class:`mdcluster.md.kernel.state.KernelState`. gated: the names that are error gates; the
-    number and path are those of the member below. just_failed, standing_in: see `KernelState`."""
+    see :class:`mdcluster.md.kernel.record.Record`. gated: the names that are error gates; the
+    number and path are those of the member below. Others: see `MemberTable`, `Attached`."""
 
     array: ArrayId
     slot_offset_sectors: int

@@ -10,33 +10,34 @@ while it has the flag (remove_and_add_spares of drivers/md/md.c). Neither step w
 from contextlib import suppress
 
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.holds import KernelHolds
-from mdcluster.md.kernel.ioctl import MdDevice
+from mdcluster.md.kernel.attached import Attached
 from mdcluster.md.kernel.page_cache import drop_page_cache
-from mdcluster.md.kernel.state import Attached
+from mdcluster.md.kernel.reads import ReadPolicy
+from mdcluster.md.kernel.state import ArrayDevice
 from mdcluster.md.kernel.sysfs import AttributeFault, MemberDir
+from mdcluster.md.kernel.table import MemberTable
 
 
-def block_reads(array: KernelHolds) -> None:
-    for member in array.members.values():
+def block_reads(table: MemberTable) -> None:
+    for member in table.members.values():
         if member.entry.role >= 0:
-            fail_member(array, member)
-    drop_page_cache(array.device_path)
+            fail_member(table.md, member)
+    drop_page_cache(table.md.device_path)
 
 
-def fail_member(array: KernelHolds, member: Attached) -> None:
+def fail_member(array: ArrayDevice, member: Attached) -> None:
     """Also the last one."""
     member.failed = True
     set_faulty(array, member.dir, member.md_number)
 
 
-def set_faulty(array: KernelHolds, place: MemberDir, number: tuple[int, int]) -> None:
+def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) -> None:
     try:
         if "faulty" not in place.flags:
             array.dir.write("fail_last_dev", 1)
             # Once the last member has failed, md answers EBUSY although it does as it is told.
-            with MdDevice(array.device_path) as device, suppress(DriverError):
-                device.set_disk_faulty(number)
+            with suppress(DriverError):
+                array.set_faulty(number)
         if "faulty" not in place.flags:
             raise DriverError(f"array {array.name}: md did not set {place.name} faulty")
         if "blocked" in place.flags:
@@ -46,23 +47,23 @@ def set_faulty(array: KernelHolds, place: MemberDir, number: tuple[int, int]) ->
             raise
 
 
-def make_readable(array: KernelHolds, member: Attached) -> None:
+def make_readable(reads: ReadPolicy, member: Attached) -> None:
     """Put an attached member in sync, in place of any other that has its role."""
-    role, place = member.entry.role, member.dir
-    for other in array.members.values():
+    array, role, place = reads.md, member.entry.role, member.dir
+    for other in reads.table.members.values():
         if other is not member and other.dir.slot == role and not other.entry.replacement:
             fail_member(array, other)
             _move(array, other.dir, -1)
     member.set_changing(True)
     try:
-        with array.balanced():
+        with reads.balanced():
             _move(array, place, role)
             set_faulty(array, place, member.number)
             _move(array, place, -1)
             place.write("state", "insync")
             place.write("state", "re-add")
             array.until(
-                lambda: place.slot == role or array.reads_blocked,
+                lambda: place.slot == role or reads.blocked,
                 f"md did not take {member.path} back",
             )
     except DriverError:
@@ -70,11 +71,11 @@ def make_readable(array: KernelHolds, member: Attached) -> None:
         raise
     finally:
         member.set_changing(False)
-    if array.reads_blocked:  # meanwhile, by another thread
+    if reads.blocked:  # meanwhile, by another thread
         fail_member(array, member)
 
 
-def _move(array: KernelHolds, place: MemberDir, role: int) -> None:
+def _move(array: ArrayDevice, place: MemberDir, role: int) -> None:
     """Into a role, or (-1) out of it. md's own thread does both too, and makes us wait."""
 
     def moved() -> bool:

@@ -19,6 +19,7 @@ from typing import Final
 from mdcluster.core.model import BitmapMode, SyncKind
 from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.attached import Attached
 from mdcluster.md.kernel.driver import MODULES
 from mdcluster.md.kernel.failure import GatePolicy
 from mdcluster.md.kernel.gates import Gates, has_multipath
@@ -36,7 +37,6 @@ from mdcluster.md.kernel.selftest_bench import (
     tool,
     trial_state,
 )
-from mdcluster.md.kernel.state import Attached
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.metadata import bitmap as raw
 from mdcluster.metadata.slot import bits_of
@@ -149,7 +149,7 @@ class Bench:
 
     @property
     def second(self) -> Attached:
-        return list(self.array.members.values())[1]
+        return list(self.array.table.members.values())[1]
 
     def data(self, number: int, offset_bytes: int, length_bytes: int) -> bytes:
         """Of the data area of a disk."""
@@ -160,16 +160,16 @@ class Bench:
         self.disks.put(number, DATA_OFFSET_SECTORS + offset_bytes // SECTOR, data)
 
     def writes(self, offsets: Iterable[int], fill: bytes) -> Writes:
-        return Writes(self.array.device_path, offsets, fill * BLOCK)
+        return Writes(self.array.md.device_path, offsets, fill * BLOCK)
 
     def mark_all(self) -> None:
-        slot = self.array.slot
+        slot = self.array.bitmap.slot
         assert slot is not None
-        slot.set(0, self.array.geometry.array_sectors)
+        slot.set(0, self.array.md.geometry.array_sectors)
 
     def hold(self, lo_sectors: int, hi_sectors: int) -> None:
-        self.array.held_sectors = (lo_sectors, hi_sectors)
-        self.array.suspend()
+        self.array.ranges.held_sectors = (lo_sectors, hi_sectors)
+        self.array.ranges.suspend()
 
 
 @contextmanager
@@ -205,12 +205,12 @@ def start(
     array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
     array.assemble({m.device: disks.path(m.number) for m in state.members}, SLOT_SECTORS)
     array.run()
-    array.activate()
-    first = Writes(array.device_path, [0], b"\0" * BLOCK)
-    array.until(lambda: array.write_pending, "the first write was not held in write-pending")
+    array.admission.activate()
+    first = Writes(array.md.device_path, [0], b"\0" * BLOCK)
+    array.md.until(lambda: array.md.write_pending, "the first write was not held in write-pending")
     if first.acknowledged:
         raise MisbehavesError("a write was acknowledged while the array was write-pending")
-    array.answer()
+    array.admission.answer_write_pending()
     if not first.join(PATIENCE_S):
         raise MisbehavesError("`active` did not release the first write")
     return array
@@ -222,12 +222,12 @@ def stop(array: KernelArray, disks: TrialDisks) -> None:
         for number in range(disks.count):
             disks.set(number)
     release(array)
-    array.held_sectors, array.all_held = (0, 0), False
-    array.suspend()
+    array.ranges.held_sectors, array.ranges.all_held = (0, 0), False
+    array.ranges.suspend()
     end_s = time.monotonic() + STOP_LIMIT_S
     while True:
         try:
-            array.answer()
+            array.admission.answer_write_pending()
             array.stop()
             return
         except ArrayBusyError:  # a writer that was just released has it open
@@ -238,14 +238,14 @@ def stop(array: KernelArray, disks: TrialDisks) -> None:
 
 def release(array: KernelArray) -> None:
     """Every pending failure, as after its commit."""
-    for member in array.members.values():
+    for member in array.table.members.values():
         status = member.dir.flags
         refused = member.dir.unacknowledged and "faulty" not in status
         if "blocked" in status or refused or member.held_at_gate:
-            if not array.is_last_good(member):
-                array.fail(member.device, PATIENCE_S)
-            array.unblock(member.device)
-    array.activate()
+            if not array.table.is_last_good(member):
+                array.failures.fail(member.device, PATIENCE_S)
+            array.failures.unblock(member.device)
+    array.admission.activate()
 
 
 # --- the checks --------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ def external_metadata(bench: Bench) -> str:
     area = bench.disks.get(0, 0, SLOT_SECTORS * SECTOR)
     if area != bytes(len(area)):
         raise MisbehavesError("md has written into the area of the superblock")
-    kind = bench.array.dir.read("metadata_version")
+    kind = bench.array.md.dir.read("metadata_version")
     return f"{kind}; the first write waited for `active`; no superblock was written"
 
 
@@ -277,10 +277,10 @@ def holds_hold(bench: Bench) -> str:
     bench.hold(inside // SECTOR, (inside + BLOCK) // SECTOR)
     took_ms = (time.monotonic() - began_s) * 1000
     writes = bench.writes([inside, outside], b"h")
-    array.until(
+    array.md.until(
         lambda: outside in writes.acknowledged, "a write outside the suspended range was blocked"
     )
-    read(array.device_path, inside, BLOCK)
+    read(array.md.device_path, inside, BLOCK)
     time.sleep(LOOK_S)
     if inside in writes.acknowledged or bench.data(0, inside, 1) == b"h":
         raise MisbehavesError("a write entered the suspended range")
@@ -298,9 +298,9 @@ def marked_is_copied(bench: Bench) -> str:
     array, chunks = bench.array, (3, 4, 17)
     for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS):
         bench.put(1, number * CHUNK_BYTES, b"d" * BLOCK)
-    assert array.slot is not None
+    assert array.bitmap.slot is not None
     for chunk in chunks:
-        array.slot.set(chunk * BITMAP_CHUNK_SECTORS, (chunk + 1) * BITMAP_CHUNK_SECTORS)
+        array.bitmap.slot.set(chunk * BITMAP_CHUNK_SECTORS, (chunk + 1) * BITMAP_CHUNK_SECTORS)
     slots = [bits_of(bench.disks.get(number, SLOT_SECTORS, BLOCK)) for number in (0, 1)]
     on_disk = [list(raw.extents(bits, 4096)) for bits in slots]
     if not all({c for lo, hi in found for c in range(lo, hi)} >= set(chunks) for found in on_disk):
@@ -338,7 +338,9 @@ def _fail_writes(bench: Bench) -> None:
     array = bench.array
     offsets = [number * CHUNK_BYTES for number in range(WRITES)]
     writes = bench.writes(offsets, b"f")
-    array.until(lambda: bool(array.held_by_failure()), "md did not report the failure of a member")
+    array.md.until(
+        lambda: bool(array.table.held_by_failure()), "md did not report the failure of a member"
+    )
     time.sleep(LOOK_S)
     if writes.acknowledged or writes.failed:
         raise MisbehavesError(
@@ -348,7 +350,7 @@ def _fail_writes(bench: Bench) -> None:
     release(array)
     end_s = time.monotonic() + PATIENCE_S
     while writes.waiting and time.monotonic() < end_s:
-        array.answer()
+        array.admission.answer_write_pending()
         time.sleep(0.005)
     if len(writes.acknowledged) != WRITES:
         raise MisbehavesError(f"{writes.waiting} writes still wait after the member was unblocked")

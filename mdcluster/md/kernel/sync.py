@@ -34,9 +34,9 @@ from typing import Final
 
 from mdcluster.core.model import LOOKING, DeviceId, SyncKind
 from mdcluster.md.driver import DriverError, GateCheck, SyncStep
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.attached import Attached
 from mdcluster.md.kernel.copy import RefusedError, copy
-from mdcluster.md.kernel.members import KernelMembers
-from mdcluster.md.kernel.state import Attached
 
 LOOK_MS: Final = 20
 """The first look when md tells nothing (sync_completed is notified at most stops). Later ones
@@ -59,15 +59,15 @@ class KernelSync:
     """One started sync; positions are sync positions (see :mod:`mdcluster.md.raid`)."""
 
     def __init__(
-        self, array: KernelMembers, kind: SyncKind, position_sectors: int, gate_check: GateCheck
+        self, array: KernelArray, kind: SyncKind, position_sectors: int, gate_check: GateCheck
     ) -> None:
         self.kind = kind
         self.position_sectors = position_sectors
         self._array = array
         self._gate_check = gate_check
-        self._end = array.geometry.size_sectors
+        self._end = array.md.geometry.size_sectors
         # Where md is, in array sectors: at the start all below is certain to be complete.
-        self._at_sectors = array.geometry.array_range(position_sectors, self._end)[0]
+        self._at_sectors = array.md.geometry.array_range(position_sectors, self._end)[0]
         self._mismatched_sectors = 0
         self._stopping = False
         self._finished = False
@@ -78,29 +78,29 @@ class KernelSync:
     def by_bitmap(self) -> bool:
         """Whether md copies only what its bitmap marks."""
         if self.kind is SyncKind.RECOVER:
-            recovering = self._array.recovering
+            recovering = self._array.table.recovering
             return bool(recovering) and all(m.entry.by_bitmap for m in recovering)
-        return self.kind in _BY_BITMAP and self._array.slot is not None
+        return self.kind in _BY_BITMAP and self._array.bitmap.slot is not None
 
     def start(self) -> None:
         """md's thread runs up to the position, and sleeps there."""
         array = self._array
-        recovering = array.recovering
+        recovering = array.table.recovering
         if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
             raise DriverError(
-                f"array {array.name}: {recovering[0].path} has to recover before any {self.kind}"
+                f"array {array.md.name}: {recovering[0].path} has to recover before any {self.kind}"
             )
         self._set_recovery_start()
-        if self.kind is SyncKind.RECOVER and array.slot is not None and self.by_bitmap:
-            with array.marking():
-                array.slot.merge_own()  # all that the members have missed
+        if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
+            with array.roles.marking():
+                array.bitmap.slot.merge_own()  # all that the members have missed
         here = self._goes_astray()
         if self._passes_dirty(by_md=not here):
             raise DriverError(
-                f"array {array.name}: the bitmap has dirty chunks below position "
+                f"array {array.md.name}: the bitmap has dirty chunks below position "
                 f"{self.position_sectors} of the {self.kind}"
             )
-        array.syncing = True
+        array.freezer.syncing = True
         if here:
             self._here = self._in_role()
             return
@@ -113,68 +113,72 @@ class KernelSync:
     def _goes_astray(self) -> bool:
         """Whether md would do something else, end too early or never: see this file's rules."""
         array = self._array
-        has_spare = any(m.entry.role < 0 and not m.failed for m in array.members.values())
+        has_spare = any(m.entry.role < 0 and not m.failed for m in array.table.members.values())
         if self.kind is SyncKind.RECOVER:
-            takes_spare = has_spare and bool(array.vacant)
-            return takes_spare or (self.by_bitmap and array.geometry.level == 10)
-        short = bool(array.vacant) and (array.geometry.level == 10 or has_spare)
-        return short or bool(array.recovering)
+            takes_spare = has_spare and bool(array.table.vacant)
+            return takes_spare or (self.by_bitmap and array.md.geometry.level == 10)
+        short = bool(array.table.vacant) and (array.md.geometry.level == 10 or has_spare)
+        return short or bool(array.table.recovering)
 
     def _in_role(self) -> frozenset[DeviceId]:
         return frozenset(member.device for member in self._copied())
 
     def _begin(self) -> None:
-        self._array.claim_sync()
-        self._array.keep_spares()
-        put = self._array.dir.write
+        self._array.freezer.claim_sync()
+        self._array.roles.protect_spares()
+        put = self._array.md.dir.write
         at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
         if self.kind in _BY_BITMAP:
             put("resync_start", 0 if self.by_bitmap else at)  # without a bitmap md starts there
         else:
-            self._array.balance()
+            self._array.reads.balance()
         if self.kind in LOOKING:
             self._forget_recovery()
         # md says for a moment that a sync runs whenever it has looked whether one is due
         # (md_check_recovery of drivers/md/md.c), and moves neither limit then.
-        self._array.retry(partial(put, "sync_min", 0))
-        self._array.retry(partial(put, "sync_max", at))
+        self._array.table.retry(partial(put, "sync_min", 0))
+        self._array.table.retry(partial(put, "sync_max", at))
         if self.kind in LOOKING:  # md's thread begins at 0 again, after it is said to run
-            self._array.retry(partial(put, "sync_min", at))
-        with self._array.whole_held():  # or md waits for accesses before it says that it began
-            self._array.start_action(_ACTIONS[self.kind])
-            self._array.until(self._has_begun, f"md did not start the {self.kind}")
+            self._array.table.retry(partial(put, "sync_min", at))
+        with (
+            self._array.ranges.all_suspended()
+        ):  # or md waits for accesses before it says that it began
+            self._array.freezer.start_action(_ACTIONS[self.kind])
+            self._array.md.until(self._has_begun, f"md did not start the {self.kind}")
 
     def _forget_recovery(self) -> None:
         """A member that fails leaves md with one to do, though there is nobody to recover. Since
         Linux 6.11 it would go through that instead of the check (md.c: md_error, md_do_sync)."""
-        self._array.dir.write("sync_action", "idle")
-        self._array.until(
-            lambda: self._array.dir.read("sync_action") == "idle", "md did not become idle"
+        self._array.md.dir.write("sync_action", "idle")
+        self._array.md.until(
+            lambda: self._array.md.dir.read("sync_action") == "idle", "md did not become idle"
         )
 
     def _has_begun(self) -> bool:
         """Since Linux 6.7 its thread is started by a work queue, some time later."""
         array = self._array
-        return array.dir.sync_completed_sectors is not None and (
-            array.dir.read("sync_action") == _ACTIONS[self.kind]
+        return array.md.dir.sync_completed_sectors is not None and (
+            array.md.dir.read("sync_action") == _ACTIONS[self.kind]
         )
 
     def _set_recovery_start(self) -> None:
         """md goes on at the position that the cluster knows, not at the one it remembers; below it
         reads of a raid10 go to who recovers as well."""
         wanted = 0 if self.by_bitmap else self.position_sectors
-        moved = [m for m in self._array.recovering if m.dir.recovery_start_sectors != wanted]
+        moved = [m for m in self._array.table.recovering if m.dir.recovery_start_sectors != wanted]
         if moved:
-            with self._array.whole_held():
-                self._array.change_role(moved, wanted)
+            with self._array.ranges.all_suspended():
+                self._array.roles.change_role(moved, wanted)
 
     def _passes_dirty(self, *, by_md: bool) -> bool:
         """Whether it would copy below the position, where nobody holds anything. What md copies by
         itself may not be marked, if a member failed since the bits were set."""
         array, at = self._array, self._at_sectors
-        if array.slot is None or not self.by_bitmap:
+        if array.bitmap.slot is None or not self.by_bitmap:
             return False
-        return array.slot.needed_sectors(0, at) > 0 or (by_md and array.copies_all and at > 0)
+        return array.bitmap.slot.needed_sectors(0, at) > 0 or (
+            by_md and array.record.copies_all and at > 0
+        )
 
     def limit(self, hi_sectors: int) -> SyncStep:
         """Copy up to `hi`. DriverError if it fails or is stopped, GateShutError from the gate."""
@@ -192,7 +196,7 @@ class KernelSync:
         self._gate_check()
         if hi < self._end:
             self._copy_below(hi)
-        elif any(m.entry.replacement for m in self._array.recovering):
+        elif any(m.entry.replacement for m in self._array.table.recovering):
             self._to_the_last_piece(lo)
         else:
             self._to_the_end()
@@ -202,8 +206,8 @@ class KernelSync:
         moved = (self._moved() - before) // self._copies()
         if not all(m.dir.is_counted for m in self._counted()):
             moved = planned  # md has reached the limit without an error; nothing more can be seen
-        if array.slot is not None and self.kind is not SyncKind.CHECK:
-            array.slot.copied(self._at_sectors, end_sectors)
+        if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
+            array.bitmap.slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, planned, min(moved, planned), self._next_copied(hi), found)
 
@@ -211,18 +215,22 @@ class KernelSync:
         """A degraded md also copies the chunks that this host has written since the sync began.
         Taken for clean, any number of them would fall into a single window."""
         array, needed = self._array, self.next_dirty(position)
-        if needed == position or array.slot is None or not (array.recovering or array.vacant):
+        if (
+            needed == position
+            or array.bitmap.slot is None
+            or not (array.table.recovering or array.table.vacant)
+        ):
             return needed
-        found = array.slot.next_set(self._at_sectors)
+        found = array.bitmap.slot.next_set(self._at_sectors)
         if found is None:
             return needed
-        return min(needed, max(position, array.geometry.sync_position(found)))
+        return min(needed, max(position, array.md.geometry.sync_position(found)))
 
     def _copy_here(self, hi: int, end_sectors: int) -> SyncStep:
-        slot = self._array.slot
+        slot = self._array.bitmap.slot
         if self._in_role() != self._here:
             raise DriverError(
-                f"array {self._array.name}: the members changed during the {self.kind}"
+                f"array {self._array.md.name}: the members changed during the {self.kind}"
             )
         extents = [(self._at_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
@@ -242,12 +250,12 @@ class KernelSync:
         """
         array = self._array
         try:
-            with array.whole_held(), self._copying:
+            with array.ranges.all_suspended(), self._copying:
                 self._refuse_if_pending()  # else the first copy may lack what a held write has
-                steps = [copy(array, *x, self._may_copy, self.kind) for x in extents]
+                steps = [copy(array.table, *x, self._may_copy, self.kind) for x in extents]
         except RefusedError as error:
-            array.report(error.member)
-            raise DriverError(f"array {array.name}: the {self.kind}: {error}") from error
+            array.failures.report(error.member)
+            raise DriverError(f"array {array.md.name}: the {self.kind}: {error}") from error
         copied, found = (sum(numbers) for numbers in zip((0, 0), *steps, strict=True))
         return copied, found
 
@@ -257,68 +265,70 @@ class KernelSync:
 
     def _copy_below(self, hi: int) -> None:
         limit, end = self._md_position(hi), self._md_position(self._end)
-        self._array.dir.write("sync_max", limit)
+        self._array.md.dir.write("sync_max", limit)
         self._wait(limit)
-        done = self._array.dir.sync_completed_sectors
+        done = self._array.md.dir.sync_completed_sectors
         if done is not None and limit <= done < end:
             return
         self._refuse_if_stopped()
         if limit < end and self.next_dirty(hi) < self._end:
-            raise DriverError(f"array {self._array.name}: md has ended the {self.kind} before {hi}")
+            raise DriverError(
+                f"array {self._array.md.name}: md has ended the {self.kind} before {hi}"
+            )
         self._finish()
 
     def _to_the_last_piece(self, lo: int) -> None:
         array = self._array
-        last = self._end - max(LAST_PIECE_SECTORS, array.geometry.chunk_sectors)
+        last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
             self._copy_below(last)
-        array.freeze()
-        self._copy_held([array.geometry.array_range(max(lo, last), self._end)])
+        array.freezer.freeze()
+        self._copy_held([array.md.geometry.array_range(max(lo, last), self._end)])
         self._finished = True
 
     def _to_the_end(self) -> None:
         """The last stretch; md then sees recovered members as in sync."""
-        self._array.dir.write("sync_max", "max")
+        self._array.md.dir.write("sync_max", "max")
         self._finish()
 
     def _finish(self) -> None:
         self._wait(None)
-        self._array.freeze()
+        self._array.freezer.freeze()
         self._finished = True
         self._check_complete()
 
     def _check_complete(self) -> None:
         array = self._array
         if self.kind in _BY_BITMAP:
-            complete = array.dir.resync_start_sectors is None
+            complete = array.md.dir.resync_start_sectors is None
         elif self.kind is SyncKind.RECOVER:
-            complete = all("in_sync" in m.dir.flags for m in self._array.recovering)
+            complete = all("in_sync" in m.dir.flags for m in self._array.table.recovering)
         else:
             complete = True
         if not complete:
             self._finished = False
-            raise DriverError(f"array {array.name}: md ended the {self.kind} early")
+            raise DriverError(f"array {array.md.name}: md ended the {self.kind} early")
         if self.kind in _BY_BITMAP:
-            array.note_resynced()
+            array.record.resynced()
         elif self.kind is SyncKind.RECOVER:
-            array.note_copies_all(False)
+            array.record.set_copies_all(False)
 
     def interrupt(self) -> None:
         """The step under way, and any later one, raises; `stop` is to follow."""
         self._stopping = True
-        self._array.freeze()
+        self._array.freezer.freeze()
         with self._copying:  # not for who waits for its hold: that may need what follows this
             pass
 
     def stop(self) -> None:
         """Frozen: nothing is copied any more when it returns. Positions are the cluster's."""
         self.interrupt()
-        self._array.syncing = False
-        self._array.write_pin()
+        self._array.freezer.syncing = False
+        self._array.reads.apply()
 
     def next_dirty(self, from_sectors: int) -> int:
         """The next sync position with something to copy; the size of a member if none."""
-        if self._array.slot is None or not self.by_bitmap:
+        if self._array.bitmap.slot is None or not self.by_bitmap:
             return min(from_sectors, self._end)
         return next_dirty(self._array, from_sectors)
 
@@ -326,7 +336,7 @@ class KernelSync:
 
     def _wait(self, md_sectors: int | None) -> None:
         """Until md is there (None: nowhere) or has ended. It drains before it says either."""
-        place = self._array.dir.path / "sync_completed"
+        place = self._array.md.dir.path / "sync_completed"
         fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
         try:
             poller = select.poll()
@@ -347,8 +357,8 @@ class KernelSync:
             os.close(fd)
 
     def _is_at(self, md_sectors: int | None) -> bool:
-        done = self._array.dir.sync_completed_sectors
-        running = self._array.dir.read("sync_action") == _ACTIONS[self.kind]
+        done = self._array.md.dir.sync_completed_sectors
+        running = self._array.md.dir.read("sync_action") == _ACTIONS[self.kind]
         if md_sectors is None:
             return not running
         self._refuse_if_stopped()
@@ -356,13 +366,13 @@ class KernelSync:
 
     def _refuse_if_stopped(self) -> None:
         if self._stopping:
-            raise DriverError(f"array {self._array.name}: the {self.kind} was stopped")
+            raise DriverError(f"array {self._array.md.name}: the {self.kind} was stopped")
 
     def _refuse_if_pending(self) -> None:
-        if why := self._array.held_by_failure():
+        if why := self._array.table.held_by_failure():
             raise DriverError(
-                f"array {self._array.name}: failure pending: copying resumes once every node has "
-                f"set the failed member faulty ({why})"
+                f"array {self._array.md.name}: failure pending: copying resumes once every node "
+                f"has set the failed member faulty ({why})"
             )
 
     def _flush(self) -> None:
@@ -375,44 +385,47 @@ class KernelSync:
                     os.close(fd)
             except OSError as error:
                 raise DriverError(
-                    f"array {self._array.name}: {member.path}: flush: {error.strerror}"
+                    f"array {self._array.md.name}: {member.path}: flush: {error.strerror}"
                 ) from None
 
     # --- how much -----------------------------------------------------------------------------
 
     def _copied(self) -> list[Attached]:
-        members = self._array.members.values()
+        members = self._array.table.members.values()
         return [m for m in members if m.entry.role >= 0 and not m.failed]
 
     def _copies(self) -> int:
         """On how many members each planned sector moves at the least."""
         if self.kind is SyncKind.RECOVER:
-            return max(1, len(self._array.recovering))
-        geometry = self._array.geometry
+            return max(1, len(self._array.table.recovering))
+        geometry = self._array.md.geometry
         return len(self._copied()) if geometry.level == 1 else geometry.copies
 
     def _found(self) -> int:
         """Sectors that differed since the last time it was asked."""
         if self.kind not in LOOKING:
             return 0
-        before, self._mismatched_sectors = self._mismatched_sectors, self._array.mismatched_sectors
+        before, self._mismatched_sectors = (
+            self._mismatched_sectors,
+            self._array.md.mismatched_sectors,
+        )
         return self._mismatched_sectors - before
 
     def _moved(self) -> int:
         return sum(m.dir.sectors_moved for m in self._counted())
 
     def _counted(self) -> Iterable[Attached]:
-        return self._array.recovering if self.kind is SyncKind.RECOVER else self._copied()
+        return self._array.table.recovering if self.kind is SyncKind.RECOVER else self._copied()
 
     def _planned(self, lo: int, hi: int, end_sectors: int) -> int:
         """raid10 recovers by devices: the sectors of each; otherwise sectors of the array."""
-        slot = self._array.slot
+        slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
             return slot.needed_sectors(self._at_sectors, end_sectors)
         return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
 
     def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
-        return self._array.geometry.copy_range(lo, hi)
+        return self._array.md.geometry.copy_range(lo, hi)
 
     def _md_position(self, position: int) -> int:
         """md counts a recovery by device, all else by the array."""
@@ -421,9 +434,9 @@ class KernelSync:
         return self._copy_range(0, position)[1]
 
 
-def next_dirty(array: KernelMembers, from_sectors: int) -> int:
+def next_dirty(array: KernelArray, from_sectors: int) -> int:
     """The next sync position that is to be copied by the bitmap; the size of a member if none."""
-    size = array.geometry.size_sectors
-    lo, _ = array.geometry.copy_range(from_sectors, size)
-    found = array.slot.next_needed(lo) if array.slot is not None else None
-    return size if found is None else max(from_sectors, array.geometry.sync_position(found))
+    size = array.md.geometry.size_sectors
+    lo, _ = array.md.geometry.copy_range(from_sectors, size)
+    found = array.bitmap.slot.next_needed(lo) if array.bitmap.slot is not None else None
+    return size if found is None else max(from_sectors, array.md.geometry.sync_position(found))

@@ -22,8 +22,9 @@ from typing import Final
 
 from mdcluster.core.model import DeviceId, Doubt
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.holds import KernelHolds
-from mdcluster.md.kernel.state import SAMPLE_GAP_S, Attached, status_of
+from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.attached import Attached, status_of
+from mdcluster.md.kernel.state import SAMPLE_GAP_S
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 
 LOOK_MS: Final = 200
@@ -44,7 +45,7 @@ DriverEvents.member_failed."""
 class Watch:
     """The two threads of one array, from `start` to `stop`."""
 
-    def __init__(self, array: KernelHolds, report: Report) -> None:
+    def __init__(self, array: KernelArray, report: Report) -> None:
         self._array = array
         self._report = report
         self._told: dict[DeviceId, tuple[Doubt, int]] = {}
@@ -55,13 +56,13 @@ class Watch:
         self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         weakref.finalize(self, _close, self._wake_r, self._wake_w)  # anybody may wake it until then
         self._threads = [
-            threading.Thread(target=self._watch, name=f"watch {array.dir.name}", daemon=True),
-            threading.Thread(target=self._respond, name=f"answer {array.dir.name}", daemon=True),
+            threading.Thread(target=self._watch, name=f"watch {array.md.dir.name}", daemon=True),
+            threading.Thread(target=self._respond, name=f"answer {array.md.dir.name}", daemon=True),
         ]
 
     def start(self) -> None:
         """A second call only wakes the watcher."""
-        self._array.members_changed = self._array.failure_due = self.wake
+        self._array.table.members_changed = self._array.table.failure_due = self.wake
         with self._starting:
             for thread in self._threads:
                 if thread.ident is None:
@@ -84,7 +85,7 @@ class Watch:
         signs = _Signs(self._wake_r)
         try:
             while not self._closing.is_set():
-                members = self._array.members
+                members = self._array.table.members
                 due = any(member.held_at_gate for member in members.values())
                 if signs.seen(members) or self._told or due:
                     self.look()
@@ -96,18 +97,18 @@ class Watch:
     def _check_frozen(self) -> None:
         """Freezing may wait for a failed write that only this thread can report."""
         with contextlib.suppress(DriverError):  # the array is being stopped
-            if not self._refreezing and self._array.was_unfrozen:
+            if not self._refreezing and self._array.freezer.was_unfrozen:
                 self._refreezing = True
                 threading.Thread(target=self._refreeze, name="refreeze", daemon=True).start()
 
     def _refreeze(self) -> None:
         with contextlib.suppress(DriverError):  # retried at the next look
-            self._array.refreeze()
+            self._array.freezer.refreeze()
         self._refreezing = False
 
     def look(self) -> None:
         """Tell what has failed since the last look."""
-        for member in self._array.members.values():
+        for member in self._array.table.members.values():
             why, doubt = self._why_failed(member)
             told = (doubt, member.gate.reports if member.gate else 0)
             if not why:
@@ -123,7 +124,7 @@ class Watch:
             return "", Doubt.NONE
         status = status_of(member)
         errors = _corrected_errors(member)
-        gone = member.is_gone and not self._array.read_only  # a spectator fails nobody's member
+        gone = member.is_gone and not self._array.md.read_only  # a spectator fails nobody's member
         if member.failed or member.changes != changes:  # what was seen may be our own doing
             return "", Doubt.NONE
         if errors:
@@ -145,7 +146,7 @@ class Watch:
     def _respond(self) -> None:
         while not self._closing.is_set():
             try:
-                fd = os.open(self._array.dir.path / "array_state", os.O_RDONLY | os.O_CLOEXEC)
+                fd = os.open(self._array.md.dir.path / "array_state", os.O_RDONLY | os.O_CLOEXEC)
             except OSError:
                 return  # the array is gone
             try:
@@ -160,7 +161,7 @@ class Watch:
         poller.register(fd, select.POLLPRI | select.POLLERR)
         retry_ms = RETRY_MS
         while not self._closing.is_set():
-            if os.pread(fd, 64, 0).startswith(b"write-pending") and self._array.activated:
+            if os.pread(fd, 64, 0).startswith(b"write-pending") and self._array.admission.activated:
                 self._answer()
                 wait_ms, retry_ms = retry_ms, min(2 * retry_ms, LOOK_MS)
             else:
@@ -171,13 +172,13 @@ class Watch:
         """The very first write finds nothing in flight: it need not wait for a second sample."""
         if not self._calm_for(SAMPLE_GAP_S if self._wrote else 0.0):
             return
-        self._array.answer()
+        self._array.admission.answer_write_pending()
         self._wrote = True
 
     def _calm_for(self, gap_s: float) -> bool:
         """Two samples, this far apart; soon looked at again if they are not both calm."""
         for wait_s in (gap_s, 0.0):
-            if not self._array.calm:
+            if not self._array.table.is_quiet:
                 self._closing.wait(0.005)
                 return False
             self._closing.wait(wait_s)

@@ -10,7 +10,7 @@ import pytest
 
 from mdcluster.control.arrays import MemberInfo, MemberWord
 from mdcluster.md.kernel import flushes
-from mdcluster.md.kernel.state import Attached
+from mdcluster.md.kernel.attached import Attached
 from mdcluster.requests import caches
 
 
@@ -24,7 +24,10 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
         counters.is_counted = name != "uncounted"
         path = str(tmp_path / name)
         members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
-    array = SimpleNamespace(members=members, read_only=False, state=SimpleNamespace(uuid="r"))
+    array = SimpleNamespace(
+        table=SimpleNamespace(members=members),
+        md=SimpleNamespace(read_only=False, state=SimpleNamespace(uuid="r")),
+    )
     flushed, reports, resume = [], asyncio.Queue(), threading.Event()
 
     def fsync(fd):

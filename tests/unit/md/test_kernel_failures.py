@@ -16,18 +16,21 @@ import pytest
 
 from mdcluster.core.model import DeviceId, Doubt, MemberState, SyncKind
 from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.kernel import blocked as kernel_blocked
 from mdcluster.md.kernel import copy as kernel_copy
 from mdcluster.md.kernel import holds as kernel_holds
-from mdcluster.md.kernel import members as kernel_members
+from mdcluster.md.kernel import reads as kernel_reads
+from mdcluster.md.kernel import state as kernel_state
 from mdcluster.md.kernel import sysfs
 from mdcluster.md.kernel import watch as kernel_watch
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.attached import Attached, status_of
 from mdcluster.md.kernel.bits import OwnSlot
-from mdcluster.md.kernel.members import KernelMembers
 from mdcluster.md.kernel.notes import Notes, read_notes
-from mdcluster.md.kernel.state import Attached, status_of
+from mdcluster.md.kernel.state import ArrayDevice
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.md.kernel.sysfs import MemberDir
+from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.kernel.watch import Watch
 from tests.unit.md.port_suite import (
     ARRAY,
@@ -46,13 +49,18 @@ SHOWN = {"writemostly": "write_mostly"}
 """Words of `state` that are shown in another way than they are written (md.c, state_show)."""
 
 
+def set_kernel(monkeypatch, version):
+    for module in (kernel_holds, kernel_reads, kernel_state):
+        monkeypatch.setattr(module, "kernel_version", lambda: version)
+
+
 class FakeMd:
     """The attributes of a raid1 of two; `state` of a member takes words as the kernel does."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.written: list[tuple[str, str]] = []
         monkeypatch.setattr(sysfs, "write_attribute", self._write)
-        monkeypatch.setattr(kernel_holds, "kernel_version", lambda: (6, 12))
+        set_kernel(monkeypatch, (6, 12))
         self.path = root / "block/md_data/md"
         for number in (0, 1):
             self.member(number, "in_sync")
@@ -81,23 +89,23 @@ class FakeMd:
             text = ",".join(sorted(flags))
         path.write_text(f"{text}\n")
 
-    def running(self, root: Path, *, read_only: bool = False, state=None) -> KernelMembers:
+    def running(self, root: Path, *, read_only: bool = False, state=None) -> KernelArray:
         """The array, as its driver knows it."""
         state = state or array()
-        found = KernelMembers(state, read_only=read_only, notes_dir=root / "run", root=root)
+        found = KernelArray(state, read_only=read_only, notes_dir=root / "run", root=root)
         for number, entry in enumerate(state.members):
             place = MemberDir(self.path / f"dev-{number}")
-            found.keep_member(Attached(entry, "/dev/x", (7, number), place, good=True))
+            found.table.add(Attached(entry, "/dev/x", (7, number), place, good=True))
         return found
 
-    def spare(self, found: KernelMembers) -> None:
+    def spare(self, found: KernelArray) -> None:
         """The third device, without a role."""
         for number, slot in enumerate(("0", "1", "none")):
             self.attribute(f"dev-{number}/slot", slot)
         self.member(2, "spare")
         entry = member(2, MemberState.SPARE, role=-1)
         place = MemberDir(self.path / "dev-2")
-        found.keep_member(Attached(entry, "/dev/x", (7, 2), place, good=False))
+        found.table.add(Attached(entry, "/dev/x", (7, 2), place, good=False))
 
 
 @pytest.fixture
@@ -111,22 +119,22 @@ def test_reads_are_pinned_anew_only_when_no_failed_write_is_held(
     """Since Linux 6.7 a change of write-mostly waits for all writes: for good while some are
     held (md.c, rdev_attr_store)."""
     found = md.running(tmp_path)
-    first, second = found.members.values()
-    found.write_pin()
+    first, second = found.table.members.values()
+    found.reads.apply()
     assert first.dir.flags == {"in_sync"}
     assert second.dir.flags == {"in_sync", "write_mostly"}
 
     md.member(0, "faulty,blocked")
     md.attribute("array_state", "write-pending")
     first.failed = True
-    found.write_pin()
-    found.activate()
+    found.reads.apply()
+    found.admission.activate()
     assert second.dir.flags == {"in_sync", "write_mostly"}, "changed while a write is held"
-    assert found.dir.state == "write-pending", "released while a write is held"
+    assert found.md.dir.state == "write-pending", "released while a write is held"
 
     md.member(0, "faulty")
-    found.activate()
-    assert found.dir.state == "active"
+    found.admission.activate()
+    assert found.md.dir.state == "active"
     assert second.dir.flags == {"in_sync"}, "the last one is still avoided"
     written = [name for name, _ in md.written]
     assert written.index("array_state") < len(written) - 1 - written[::-1].index("dev-1/state")
@@ -136,34 +144,34 @@ def test_pinned_reads_avoid_who_recovers(md: FakeMd, tmp_path: Path) -> None:
     """The md that copies reads from it, as far as it has come (raid1.c, rdev_in_recovery)."""
     found = md.running(tmp_path)
     md.spare(found)
-    found.add(replace(member(2, MemberState.RECOVERING, role=0), replacement=True), "/dev/x")
-    assert "write_mostly" in found.members[device(2)].dir.flags
-    found.pinned = False
-    found.write_pin()
-    assert "write_mostly" not in found.members[device(2)].dir.flags
+    found.roles.add(replace(member(2, MemberState.RECOVERING, role=0), replacement=True), "/dev/x")
+    assert "write_mostly" in found.table.members[device(2)].dir.flags
+    found.reads.pinned = False
+    found.reads.apply()
+    assert "write_mostly" not in found.table.members[device(2)].dir.flags
 
 
 def test_older_kernels_avoid_who_recovers_where_one_has_the_data(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Were both write-mostly, they would read from the first one as far as it has come."""
-    monkeypatch.setattr(kernel_holds, "kernel_version", lambda: (6, 1))
+    set_kernel(monkeypatch, (6, 1))
     found = md.running(tmp_path)
-    found.write_pin()
-    first, second = found.members.values()
+    found.reads.apply()
+    first, second = found.table.members.values()
     assert {"write_mostly", "failfast"} <= first.dir.flags & second.dir.flags
     first.good = False
-    found.write_pin()
+    found.reads.apply()
     assert first.dir.flags == {"in_sync", "write_mostly"}
     assert second.dir.flags == {"in_sync"}
 
 
 def test_a_spectator_that_holds_no_writes_pins_at_once(md: FakeMd, tmp_path: Path) -> None:
     found = md.running(tmp_path, read_only=True)
-    found.write_pin()
+    found.reads.apply()
     md.member(0, "faulty,blocked")
-    found.write_pin()
-    assert "write_mostly" not in found.members[device(1)].dir.flags
+    found.reads.apply()
+    assert "write_mostly" not in found.table.members[device(1)].dir.flags
 
 
 def test_a_failure_is_told_once_and_again_when_md_may_have_gone_past_it(
@@ -183,7 +191,7 @@ def test_a_failure_is_told_once_and_again_when_md_may_have_gone_past_it(
         watch.look()
     assert told[1:] == [(device(1), Doubt.MISSED)]
 
-    found.members[device(1)].failed = True  # by the commit
+    found.table.members[device(1)].failed = True  # by the commit
     watch.look()
     assert len(told) == 2
 
@@ -217,7 +225,7 @@ def test_whatever_shows_a_failure_is_seen(
     watch.start()
     md.member(0, "faulty")
     assert told.get(timeout=PATIENCE_S) == device(0)
-    found.drop_member(device(0))
+    found.table.remove(device(0))
     watch.wake()
     happens(md)
     assert told.get(timeout=PATIENCE_S) == device(1)
@@ -280,19 +288,19 @@ def test_a_member_that_md_has_mended_is_in_doubt_for_that(md: FakeMd, tmp_path: 
 def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: Path) -> None:
     """A host whose md hangs is fenced; one whose SAN is away for a minute is not to be."""
     found = md.running(tmp_path)
-    waits = [found.waits_for_devices]
+    waits = [found.table.waits_for_devices]
     md.attribute("../inflight", "0 1")  # of the array: whatever the disks are
-    waits.append(found.waits_for_devices)
+    waits.append(found.table.waits_for_devices)
     md.member(0, "blocked,in_sync")  # it has failed: nothing but its release is waited for
-    waits.append(found.waits_for_devices)
+    waits.append(found.table.waits_for_devices)
     md.attribute("dev-1/block/device/state", "offline")
     md.attribute("dev-1/slot", "1")
-    waits.append(found.waits_for_devices)
+    waits.append(found.table.waits_for_devices)
     assert waits == [False, True, False, True]
     md.member(0, "in_sync")
-    assert "/dev/x does not answer" in found.why_not_change()
+    assert "/dev/x does not answer" in found.table.why_not_change()
     md.member(1, "faulty")
-    assert not found.why_not_change(), "a dead disk keeps its successor out"
+    assert not found.table.why_not_change(), "a dead disk keeps its successor out"
 
 
 def test_what_is_written_without_a_member_is_copied_whoever_set_it_faulty(
@@ -305,9 +313,9 @@ def test_what_is_written_without_a_member_is_copied_whoever_set_it_faulty(
     """
     found = md.running(tmp_path)
     md.member(1, "blocked,faulty")
-    found.unblock(device(1))
-    assert found.was_degraded
-    assert found.members[device(1)].dir.flags == {"faulty"}
+    found.failures.unblock(device(1))
+    assert found.table.was_degraded
+    assert found.table.members[device(1)].dir.flags == {"faulty"}
     assert ("max_read_errors", "0") not in md.written, "the last one that has the data may fail"
 
 
@@ -321,15 +329,15 @@ def test_a_spare_that_md_gives_no_role_stays_one(
     spare = member(2, MemberState.SPARE, role=-1)
     place = MemberDir(tmp_path / "block/md_data/md/dev-2")
     (place.path / "slot").write_text("none\n")
-    found.keep_member(Attached(spare, "/dev/x", (7, 2), place, good=False))
+    found.table.add(Attached(spare, "/dev/x", (7, 2), place, good=False))
 
     def busy(*_: object) -> None:
         raise DriverError("a sync is under way")
 
-    monkeypatch.setattr(found, "give_role", busy)
+    monkeypatch.setattr(found.roles, "give_role", busy)
     with pytest.raises(DriverError, match="sync"):
-        found.add(member(2, MemberState.RECOVERING, role=1), "/dev/x")
-    assert found.members[device(2)].entry == spare
+        found.roles.add(member(2, MemberState.RECOVERING, role=1), "/dev/x")
+    assert found.table.members[device(2)].entry == spare
     assert not any(value == "remove" for _, value in md.written)
 
 
@@ -349,23 +357,23 @@ def test_what_mdadm_has_attached_is_out_before_md_may_copy(md: FakeMd, tmp_path:
 def test_after_a_recovery_that_came_to_nothing_md_copies_all(md: FakeMd, tmp_path: Path) -> None:
     """Whatever its bitmap says (raid1.c, fullsync), so the others have to hold all of it."""
     found = md.running(tmp_path)
-    slot = found.slot = OwnSlot(found, 64, has_head=False)
-    found.tell_what_it_copies()
+    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
+    found.bitmap.mark_what_md_copies()
     assert slot.next_needed(0) is None
     md.spare(found)
     new = replace(member(2, MemberState.RECOVERING, role=0), replacement=True)
-    found.add(new, "/dev/x")
-    found.members[device(2)].failed = True
+    found.roles.add(new, "/dev/x")
+    found.table.members[device(2)].failed = True
 
     notes = read_notes(tmp_path / "run/md_data.json")
     assert notes is not None and notes.copies_all  # the next daemon has to know, too
-    found.tell_what_it_copies()
+    found.bitmap.mark_what_md_copies()
     assert slot.needed_sectors(0, SIZE_SECTORS) == SIZE_SECTORS
     assert md.written.count(("bitmap_set_bits", f"0-{SIZE_SECTORS // CHUNK_SECTORS - 1} ")) == 1
 
     slot.copied(0, SIZE_SECTORS)
-    found.note_copies_all(False)  # a sync is complete
-    found.tell_what_it_copies()
+    found.record.set_copies_all(False)  # a sync is complete
+    found.bitmap.mark_what_md_copies()
     assert slot.next_needed(0) is None
 
 
@@ -373,14 +381,14 @@ def test_bits_are_set_while_who_recovers_has_no_role(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md would read from it, be it empty, until resync_start is `none` again."""
-    monkeypatch.setattr(kernel_members, "MdDevice", MagicMock())
+    monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
     found = md.running(tmp_path)
-    slot = found.slot = OwnSlot(found, 64, has_head=False)
+    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
     md.spare(found)
-    found.members[device(0)].failed = True
-    found.add(member(2, MemberState.RECOVERING, role=0), "/dev/x")
+    found.table.members[device(0)].failed = True
+    found.roles.add(member(2, MemberState.RECOVERING, role=0), "/dev/x")
     md.written.clear()
-    with found.marking():
+    with found.roles.marking():
         slot.set(0, CHUNK_SECTORS)
     steps = [x for x in md.written if x[0] in ("dev-2/slot", "bitmap_set_bits", "resync_start")]
     marked, equal = ("bitmap_set_bits", "0 "), ("resync_start", "none")
@@ -390,15 +398,15 @@ def test_bits_are_set_while_who_recovers_has_no_role(
 def test_what_a_growth_adds_md_copies_on_every_host(md: FakeMd, tmp_path: Path) -> None:
     """Also on one that did not resync it, should it ever copy anything, and no disk says so."""
     found, half = md.running(tmp_path), SIZE_SECTORS // 2
-    slot = found.slot = OwnSlot(found, 64, has_head=False)
-    found.set_size(half, half)
+    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
+    found.shape.set_size(half, half)
     assert slot.next_needed(0) is None
-    found.set_size(SIZE_SECTORS, half)
+    found.shape.set_size(SIZE_SECTORS, half)
     assert list(slot.needed_in(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
     notes = read_notes(tmp_path / "run/md_data.json")
     assert notes is not None and notes.copies_all  # for the next daemon it may be anything
     slot.copied(0, SIZE_SECTORS)
-    found.note_resynced()
+    found.record.resynced()
     notes = read_notes(tmp_path / "run/md_data.json")
     assert notes is not None and not notes.copies_all and slot.next_needed(0) is None
 
@@ -408,7 +416,7 @@ def test_merged_bits_are_waited_for(
 ) -> None:
     """md may still be writing them when it returns; the slots they come from are emptied next."""
     found, slots = md.running(tmp_path), {64: b"", 72: b"\x05"}
-    slot = found.slot = OwnSlot(found, 64, has_head=False)
+    slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
     reads = list[int]()
 
     def read(offset_sectors: int) -> dict[str, bytes]:
@@ -437,11 +445,11 @@ def test_an_array_that_nobody_has_written_to_gets_another_shape(
         write(path, value)
         if path.name == "raid_disks":
             md.attribute("array_state", "write-pending")
-            found.until(lambda: found.dir.state == "active", "nobody answers", PATIENCE_S)
+            found.md.until(lambda: found.md.dir.state == "active", "nobody answers", PATIENCE_S)
 
     monkeypatch.setattr(sysfs, "write_attribute", reshape)
-    found.set_raid_disks(3)
-    assert found.geometry.raid_disks == 3 and not found.activated
+    found.shape.set_raid_disks(3)
+    assert found.md.geometry.raid_disks == 3 and not found.admission.activated
 
 
 class Bits:
@@ -455,13 +463,15 @@ class Bits:
         self.array = md.running(root)
         md.spare(self.array)
         self.images = [root / str(number) for number in range(3)]
-        for number, one in enumerate(self.array.members.values()):
+        for number, one in enumerate(self.array.table.members.values()):
             one.path = str(self.images[number])
             size_bytes = (DATA_OFFSET_SECTORS + SIZE_SECTORS) * SECTOR
             self.images[number].write_bytes(bytes([number]) * size_bytes)
         md.attribute("sync_completed", "none")
-        self.slot = self.array.slot = OwnSlot(self.array, 64, has_head=False)
-        self.array.add(replace(member(2, MemberState.RECOVERING, role=0), replacement=True), "")
+        self.slot = self.array.bitmap.slot = OwnSlot(self.array, 64, has_head=False)
+        self.array.roles.add(
+            replace(member(2, MemberState.RECOVERING, role=0), replacement=True), ""
+        )
         self.slot.set(SIZE_SECTORS // 2, SIZE_SECTORS)
 
     def check(self) -> None:
@@ -489,7 +499,7 @@ def test_nothing_is_copied_any_more_when_a_sync_was_stopped(
         assert stopping.wait(PATIENCE_S)
 
     bits.gate = gate
-    monkeypatch.setattr(bits.array, "freeze", stopping.set)
+    monkeypatch.setattr(bits.array.freezer, "freeze", stopping.set)
     with ThreadPoolExecutor(1) as copying:
         step = copying.submit(sync.limit, SIZE_SECTORS)
         assert under_way.wait(PATIENCE_S)
@@ -508,25 +518,25 @@ def test_a_member_that_refuses_what_the_driver_copies_has_failed(bits: Bits, num
     bits.images[number].unlink()
     with pytest.raises(DriverError, match="cannot open"):
         sync.limit(SIZE_SECTORS)
-    assert "blocked" in bits.array.members[device(number)].dir.flags
+    assert "blocked" in bits.array.table.members[device(number)].dir.flags
     with pytest.raises(DriverError, match="failure pending"):
         sync.limit(SIZE_SECTORS)
 
 
 def test_but_not_the_last_one_that_has_the_data(bits: Bits) -> None:
-    bits.array.members[device(1)].failed = True
+    bits.array.table.members[device(1)].failed = True
     sync = bits.sync()
     bits.images[0].unlink()
     with pytest.raises(DriverError, match="cannot open"):
         sync.limit(SIZE_SECTORS)
-    assert bits.array.members[device(0)].dir.flags == {"in_sync", "want_replacement"}
+    assert bits.array.table.members[device(0)].dir.flags == {"in_sync", "want_replacement"}
 
 
 def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
     md: FakeMd, bits: Bits
 ) -> None:
     """It would copy all (raid1.c, fullsync) from 0 on, and the others hold what is marked."""
-    bits.array.members[device(2)].failed = True
+    bits.array.table.members[device(2)].failed = True
     with pytest.raises(DriverError, match="has dirty chunks below"):
         bits.sync()
     assert "sync_action" not in dict(md.written)
@@ -537,10 +547,10 @@ def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
 ) -> None:
     """One read shows a page of them, and more may fail meanwhile."""
     found = md.running(tmp_path)
-    first, last = found.members.values()
+    first, last = found.table.members.values()
     first.failed = True
     to_come, complete, seen = ["24 8", "8 8"], list[tuple[int, int]](), 0
-    monkeypatch.setattr(kernel_holds, "complete", lambda _, __, refused: complete.extend(refused))
+    monkeypatch.setattr(kernel_blocked, "complete", lambda _, __, refused: complete.extend(refused))
     write = sysfs.write_attribute
 
     def acknowledge(path: Path, value: str | int) -> None:
@@ -553,7 +563,7 @@ def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
 
     monkeypatch.setattr(sysfs, "write_attribute", acknowledge)
     md.attribute("dev-1/unacknowledged_bad_blocks", "0 8")
-    found.unblock(last.device)
+    found.failures.unblock(last.device)
     assert seen == 3
 
 
@@ -562,7 +572,7 @@ def test_what_a_write_keeps_md_from_is_done_once_that_is_released(
 ) -> None:
     """The write fails while md waits for it, and nobody could release it behind who waits, too."""
     found = md.running(tmp_path)
-    gone, broken = found.members.values()
+    gone, broken = found.table.members.values()
     gone.failed, back = True, Event()
     md.member(0, "faulty")
 
@@ -570,15 +580,15 @@ def test_what_a_write_keeps_md_from_is_done_once_that_is_released(
         md.member(1, "blocked,in_sync")
         assert back.wait(PATIENCE_S)
 
-    monkeypatch.setattr(found, "suspend", suspend)
-    found.remove(gone.device)
+    monkeypatch.setattr(found.ranges, "suspend", suspend)
+    found.roles.remove(gone.device)
     assert ("dev-0/state", "remove") not in md.written
     back.set()
-    monkeypatch.setattr(found, "suspend", lambda: None)
+    monkeypatch.setattr(found.ranges, "suspend", lambda: None)
     md.member(1, "in_sync")
-    found.activate()
+    found.admission.activate()
     assert ("dev-0/state", "remove") in md.written
-    assert list(found.members) == [broken.device]
+    assert list(found.table.members) == [broken.device]
 
 
 def test_what_was_cut_short_as_a_member_failed_is_done_again(
@@ -586,12 +596,12 @@ def test_what_was_cut_short_as_a_member_failed_is_done_again(
 ) -> None:
     """Taken for done, this host would go on reading what nobody else writes any more."""
     ioctl = MagicMock(side_effect=DriverError("md does not answer"))
-    monkeypatch.setattr(kernel_members, "MdDevice", ioctl)
+    monkeypatch.setattr(kernel_state, "MdDevice", ioctl)
     found = md.running(tmp_path)
     with pytest.raises(DriverError, match="does not answer"):
-        found.fail(device(1), 0)
+        found.failures.fail(device(1), 0)
     ioctl.side_effect = None
-    found.fail(device(1), 0)
+    found.failures.fail(device(1), 0)
     assert ioctl.return_value.__enter__.return_value.set_disk_faulty.called
 
 
@@ -599,27 +609,27 @@ async def test_a_second_member_that_fails_is_let_go_as_well(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """md waits for the writes of both by then, and who lets go those of the first is at it."""
-    monkeypatch.setattr(KernelMembers, "thread_idle", True)
-    monkeypatch.setattr(KernelMembers, "is_last_good", lambda *_: False)
+    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
+    monkeypatch.setattr(MemberTable, "is_last_good", lambda *_: False)
     found, looked = md.running(tmp_path), Event()
     for number in (0, 1):
         md.member(number, "blocked,in_sync")
     md.attribute("array_state", "write-pending")
-    is_free = found._is_free
+    is_free = found.blocked._may_release
 
     def look() -> bool:
         looked.set()
         return is_free()
 
-    monkeypatch.setattr(found, "_is_free", look)
-    waits = found._keeping_others()
+    monkeypatch.setattr(found.blocked, "_may_release", look)
+    waits = found.blocked.md_waiting()
     with ThreadPoolExecutor(1) as others:
         with waits:
-            first = others.submit(found.free, [device(0)])
+            first = others.submit(found.blocked.release, [device(0)])
             assert looked.wait(PATIENCE_S)
-            assert found.dir.state == "write-pending"
-            found.also_free([device(0), device(1)])
-            await until(lambda: found.dir.state == "active")
+            assert found.md.dir.state == "write-pending"
+            found.blocked.add_failed([device(0), device(1)])
+            await until(lambda: found.md.dir.state == "active")
         first.result(PATIENCE_S)
 
 
@@ -647,7 +657,7 @@ def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
     for number, slot in enumerate(("0", "none")):
         md.attribute(f"dev-{number}/slot", slot)
     found = taken_over(md, tmp_path, monkeypatch)
-    assert [status.faulty for status in found.member_statuses()] == [False, True]
+    assert [status.faulty for status in found.table.member_statuses()] == [False, True]
 
 
 def test_a_daemon_that_stops_the_copying_of_the_one_before_can_apply_what_was_committed(
@@ -661,7 +671,7 @@ def test_a_daemon_that_stops_the_copying_of_the_one_before_can_apply_what_was_co
     held, frozen = ("suspend_hi", str(SIZE_SECTORS)), ("sync_action", "frozen")
     assert md.written.index(held) < md.written.index(frozen)
     md.attribute("array_state", "write-pending")
-    found.set_raid_disks(3)
+    found.shape.set_raid_disks(3)
     assert ("raid_disks", "3") in md.written
 
 
@@ -679,8 +689,8 @@ def test_a_device_that_is_gone_is_told_but_by_no_spectator(
 
 @pytest.mark.parametrize(("version", "held"), [((6, 1), False), ((6, 6), True), ((5, 14), True)])
 def test_an_untested_kernel_may_have_backports(md, tmp_path, monkeypatch, version, held):
-    monkeypatch.setattr(kernel_holds, "kernel_version", lambda: version)
-    with md.running(tmp_path).drained():
+    set_kernel(monkeypatch, version)
+    with md.running(tmp_path).ranges.drained():
         assert (("suspend_hi", str(SIZE_SECTORS)) in md.written) == held
 
 
@@ -697,75 +707,75 @@ def test_writes_of_the_last_copy_are_let_go_only_if_no_mirror_took_them(
     md, tmp_path, monkeypatch, dropped, on_mirror, free
 ):
     """md would acknowledge a write that only the dropped mirror has."""
-    monkeypatch.setattr(KernelMembers, "thread_idle", True)
+    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
     found = md.running(tmp_path)
     for number, extents in enumerate((on_mirror, "9008 8")):
         md.member(number, "blocked,in_sync,write_error")
         md.attribute(f"dev-{number}/unacknowledged_bad_blocks", extents)
-    with found._keeping_others():
-        found.also_free([device(0)] * dropped)
-        assert found._is_free() is free
+    with found.blocked.md_waiting():
+        found.blocked.add_failed([device(0)] * dropped)
+        assert found.blocked._may_release() is free
 
 
 async def test_hasten_lets_go_what_the_last_copy_and_a_recovering_member_refused(
     md, tmp_path, monkeypatch
 ):
     """`unblock` of the last copy is queued behind `fail`, which waits for a range move."""
-    monkeypatch.setattr(KernelMembers, "thread_idle", True)
+    monkeypatch.setattr(ArrayDevice, "thread_idle", True)
     found = md.running(tmp_path)
-    found.members[device(1)].good = False
+    found.table.members[device(1)].good = False
     md.member(0, "blocked,in_sync,write_error")
     md.member(1, "blocked,write_error")
     md.attribute("array_state", "write-pending")
     with ThreadPoolExecutor(1) as others:
-        with found._keeping_others():
-            assert not found._is_free(), "the recovering member has not been failed yet"
-            hastened = others.submit(found.hasten, frozenset([device(1)]), free=True)
-            await until(lambda: found.dir.state == "active")
+        with found.blocked.md_waiting():
+            assert not found.blocked._may_release(), "the recovering member has not been failed yet"
+            hastened = others.submit(found.failures.hasten, frozenset([device(1)]), free=True)
+            await until(lambda: found.md.dir.state == "active")
         hastened.result(PATIENCE_S)
 
 
 def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
     found = md.running(tmp_path)
-    mirror, last = found.members.values()
+    mirror, last = found.table.members.values()
     start, copied = last.entry.data_offset_sectors, []
     monkeypatch.setattr(kernel_copy, "_read", lambda *source: source)
     monkeypatch.setattr(
         kernel_copy, "_write", lambda to, at, data, _: copied.append((to, at, data))
     )
-    found.mark_failed(mirror)
+    found.table.mark_failed(mirror)
     md.attribute("dev-0/state", "faulty")
     md.attribute("dev-0/unacknowledged_bad_blocks", f"{start + 8} 8")
     for _ in range(2):
-        found.complete(last, [(start, 32)])
+        found.blocked.complete(last, [(start, 32)])
     assert copied == [(last, 0, (mirror, 0, 8)), (last, 16, (mirror, 16, 16))]
 
-    found.activate()
-    found.complete(last, [(start + 64, 8)])
+    found.admission.activate()
+    found.blocked.complete(last, [(start + 64, 8)])
     assert len(copied) == 2, "the mirror is outdated once writes have gone on"
 
 
 def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_path):
     """With `write_error`, md would skip it there for good (raid1.c, raid1_write_request)."""
     found = md.running(tmp_path)
-    first, last = found.members.values()
+    first, last = found.table.members.values()
     first.failed = True
     md.member(1, "blocked,in_sync,write_error")
-    found.unblock(last.device)
+    found.failures.unblock(last.device)
     assert last.dir.flags == {"in_sync"}
 
 
 def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkeypatch):
-    monkeypatch.setattr(kernel_members, "MdDevice", MagicMock())
+    monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
     found, start = md.running(tmp_path), DATA_OFFSET_SECTORS
-    for number, one in enumerate(found.members.values()):
+    for number, one in enumerate(found.table.members.values()):
         md.attribute(f"dev-{number}/slot", str(number))
         one.path = str(tmp_path / str(number))
         Path(one.path).write_bytes(bytes([number]) * (start + 16) * SECTOR)
-    found.fail(device(0), 0)
+    found.failures.fail(device(0), 0)
     md.member(0, "faulty")
     found = taken_over(md, tmp_path, monkeypatch, read_notes(tmp_path / "run/md_data.json"))
-    found.complete(found.members[device(1)], [(start + 3, 2)])
+    found.blocked.complete(found.table.members[device(1)], [(start + 3, 2)])
     data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
     assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
 
@@ -775,21 +785,26 @@ def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path)
     for number in (2, 3):
         md.member(number, "in_sync")
     found = md.running(tmp_path, state=array(level=10, disks=4))
-    first, *_, last = found.members.values()
-    found.report(last)
+    first, *_, last = found.table.members.values()
+    found.failures.report(last)
     assert "blocked" in first.dir.flags
-    assert [status.blocked for status in found.member_statuses()] == [False, False, False, True]
+    assert [status.blocked for status in found.table.member_statuses()] == [
+        False,
+        False,
+        False,
+        True,
+    ]
     assert read_notes(tmp_path / "run/md_data.json").standing_in == (first.device,)
     md.member(3, "blocked,faulty")
-    found.unblock(last.device)
+    found.failures.unblock(last.device)
     assert "blocked" not in first.dir.flags
 
 
 def test_a_first_write_is_answered_without_waiting_for_the_next_look(md, tmp_path, monkeypatch):
     found, answered, calm = md.running(tmp_path), Event(), iter([False, False])
-    found.activated, found.answer = True, answered.set
+    found.admission.activated, found.admission.answer_write_pending = True, answered.set
     md.attribute("array_state", "write-pending")
-    monkeypatch.setattr(type(found), "calm", property(lambda _: next(calm, True)))
+    monkeypatch.setattr(MemberTable, "is_quiet", property(lambda _: next(calm, True)))
     monkeypatch.setattr(kernel_watch, "LOOK_MS", 2000 * PATIENCE_S)
     watch = Watch(found, lambda *_: None)
     watch.start()

@@ -20,11 +20,12 @@ from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.kernel import array as kernel_array
 from mdcluster.md.kernel import ioctl, sysfs
 from mdcluster.md.kernel.array import KernelArray
+from mdcluster.md.kernel.blocked import BlockedWrites
 from mdcluster.md.kernel.driver import KernelDriver, _Running
-from mdcluster.md.kernel.holds import KernelHolds, moves
-from mdcluster.md.kernel.members import KernelMembers
+from mdcluster.md.kernel.holds import moves
 from mdcluster.md.kernel.notes import Notes, read_notes, write_notes
 from mdcluster.md.kernel.sync import KernelSync
+from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.kernel.watch import Watch
 from mdcluster.workers import AccessLateError
 from tests.unit.md.port_suite import ARRAY, SIZE_SECTORS, array, until
@@ -135,11 +136,11 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     def settle(found: KernelArray) -> None:
         answers.wait()
         found.settled = True
-        settled.append(found.name)
+        settled.append(found.md.name)
 
     monkeypatch.setattr(KernelArray, "inherit", lambda found, _: setattr(found, "settled", False))
     monkeypatch.setattr(KernelArray, "settle", settle)
-    monkeypatch.setattr(KernelArray, "waits_for_devices", waits)
+    monkeypatch.setattr(MemberTable, "waits_for_devices", waits)
     driver = KernelDriver(
         lambda: None, hold_deadline_ms=50, notes_dir=tmp_path / "run", root=tmp_path
     )
@@ -200,7 +201,7 @@ def test_an_array_called_0_is_md0_unless_the_host_has_its_own(
     found = named.array()
     with pytest.raises(DriverError, match="no member in sync"):
         found.assemble({}, 0)
-    assert (named.made, found.device_path) == (made, str(named.root / "dev" / made))
+    assert (named.made, found.md.device_path) == (made, str(named.root / "dev" / made))
 
 
 @pytest.mark.parametrize("name", ["md0", "md_0"])
@@ -232,8 +233,8 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
 def test_nothing_is_held_before_an_array_runs(tmp_path: Path) -> None:
     """md has the files of a hold only then; whoever asks for the state meanwhile is answered."""
     a_running_array(tmp_path, "inactive")
-    found = KernelHolds(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
-    assert found.suspended_sectors == (0, 0)
+    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    assert found.md.suspended_sectors == (0, 0)
 
 
 def test_a_size_changes_in_an_order_that_md_takes(
@@ -251,13 +252,13 @@ def test_a_size_changes_in_an_order_that_md_takes(
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
     a_running_array(tmp_path, "active")
-    found = KernelMembers(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     half = SIZE_SECTORS // 2
     for sizes in ((SIZE_SECTORS, half), (half, half), (SIZE_SECTORS, half)):
-        found.set_size(*sizes)
+        found.shape.set_size(*sizes)
         assert seen[-1] == sizes
     assert {shown for _, shown in seen} == {half}
-    found.set_size(SIZE_SECTORS, SIZE_SECTORS)
+    found.shape.set_size(SIZE_SECTORS, SIZE_SECTORS)
     assert seen[-1] == (SIZE_SECTORS, SIZE_SECTORS)
 
 
@@ -288,8 +289,8 @@ def test_an_array_that_is_open_goes_on_while_it_is_asked_to_end(
         nonlocal attempts
         attempts += 1
         now_s[0] += for_s
-        assert not in_use.answering.locked()
-        assert not any(member.changing for member in in_use.members.values())
+        assert not in_use.admission.answering.locked()
+        assert not any(member.changing for member in in_use.table.members.values())
 
     monkeypatch.setattr(
         kernel_array, "time", SimpleNamespace(monotonic=lambda: now_s[0], sleep=sleep)
@@ -313,7 +314,7 @@ def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
 ) -> None:
     """Stopped in order it would count as equal everywhere, and its bits would go."""
     pending = [""]
-    monkeypatch.setattr(in_use, "held_by_failure", lambda: pending[0])
+    monkeypatch.setattr(in_use.table, "held_by_failure", lambda: pending[0])
 
     def closes(_: float) -> None:
         pending[0] = "the failure of a member is pending"
@@ -338,11 +339,11 @@ async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
             answers.set()
         return True
 
-    monkeypatch.setattr(in_use, "suspend", lambda _: answers.wait())
-    monkeypatch.setattr(KernelArray, "waits_for_devices", property(waits))
+    monkeypatch.setattr(in_use.ranges, "suspend", lambda _: answers.wait())
+    monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits))
     await driver.hold(ARRAY, 0, 8)
     answers.clear()
-    monkeypatch.setattr(KernelArray, "waits_for_devices", False)
+    monkeypatch.setattr(MemberTable, "waits_for_devices", False)
     with pytest.raises(HungError):
         await driver.hold(ARRAY, 0, 8)
     answers.set()
@@ -363,10 +364,12 @@ async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
             freed.set()
         return False
 
-    monkeypatch.setattr(in_use, "suspend", lambda _: freed.wait())
-    monkeypatch.setattr(in_use, "held_by_failure", lambda: "the failure of a member is pending")
-    monkeypatch.setattr(KernelArray, "in_the_way", within_md)
-    monkeypatch.setattr(KernelArray, "waits_for_devices", property(waits_for_devices))
+    monkeypatch.setattr(in_use.ranges, "suspend", lambda _: freed.wait())
+    monkeypatch.setattr(
+        in_use.table, "held_by_failure", lambda: "the failure of a member is pending"
+    )
+    monkeypatch.setattr(BlockedWrites, "md_waits", within_md)
+    monkeypatch.setattr(MemberTable, "waits_for_devices", property(waits_for_devices))
     if within_md:
         await driver.hold(ARRAY, 0, 8)
         assert freed.is_set()
@@ -388,7 +391,7 @@ async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_bei
         for number in range(calls)
     ]
     await until(lambda: driver._workers.outstanding == calls)
-    monkeypatch.setattr(in_use, "suspend", lambda _: None)
+    monkeypatch.setattr(in_use.ranges, "suspend", lambda _: None)
     await driver.hold(ARRAY, 0, 8)
     answers.set()
     await asyncio.gather(*others)
@@ -417,11 +420,11 @@ def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
     """Whoever asked may have been told that it is late: it is not asked for again."""
     a_running_array(tmp_path, "active")
     md = {"suspend_lo": 0, "suspend_hi": 0}
-    found = KernelHolds(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
 
     def write(path: Path, value: str | int) -> None:
         """The first one waits for a failure; nothing is to be held any more when it returns."""
-        found.all_held = False
+        found.ranges.all_held = False
         md[path.name] = int(value)
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
@@ -430,8 +433,8 @@ def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
         "suspended_sectors",
         property(lambda _: (md["suspend_lo"], md["suspend_hi"])),
     )
-    found.all_held = True
-    found.suspend()
+    found.ranges.all_held = True
+    found.ranges.suspend()
     assert md == {"suspend_lo": 0, "suspend_hi": 0}
 
 
@@ -441,7 +444,7 @@ def test_no_hold_is_moved_on_while_a_failure_is_pending(
     """A disk that fails in the first of two steps: a write that went on between them would keep
     the second one, and this host's md, for ever (Linux 6.1, raid10.c, wait_blocked_dev)."""
     a_running_array(tmp_path, "active")
-    found = KernelHolds(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
+    found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     pending, moved = [""], []
 
     def write(path: Path, _: str | int) -> None:
@@ -451,13 +454,13 @@ def test_no_hold_is_moved_on_while_a_failure_is_pending(
 
     def released(condition: Callable[[], bool], _problem: str, _patience_s: float) -> None:
         if not condition():
-            assert not found.in_the_way
+            assert not found.blocked.md_waits
             pending[0] = ""
 
     monkeypatch.setattr(sysfs, "write_attribute", write)
     monkeypatch.setattr(sysfs.ArrayDir, "suspended_sectors", (8, 16))
-    monkeypatch.setattr(found, "held_by_failure", lambda: pending[0])
-    monkeypatch.setattr(found, "until", released)
-    found.held_sectors = (16, 24)
-    found.suspend()
+    monkeypatch.setattr(found.table, "held_by_failure", lambda: pending[0])
+    monkeypatch.setattr(found.md, "until", released)
+    found.ranges.held_sectors = (16, 24)
+    found.ranges.suspend()
     assert moved == ["suspend_hi", "suspend_lo"]

@@ -16,8 +16,8 @@ import pytest
 
 from mdcluster.core.model import BitmapMode
 from mdcluster.md.kernel.array import KernelArray
-from mdcluster.md.kernel.holds import READ_ERRORS_MAX
 from mdcluster.md.kernel.ioctl import DISK_FAULTY, DISK_SYNC, MdDevice
+from mdcluster.md.kernel.reads import READ_ERRORS_MAX
 from mdcluster.md.kernel.selftest import Bench, start, stop
 from mdcluster.md.kernel.selftest_bench import (
     BLOCK,
@@ -128,23 +128,23 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     late = Fault(half, END, writes_fail=True, writes_ms=10 * SOON_MS)
     bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, half, writes_fail=True, writes_ms=SOON_MS), late)
     writes = bench.writes(FRESH, b"x")
-    bench.array.until(lambda: "faulty" in bench.second.dir.flags, "the member is not faulty")
+    bench.array.md.until(lambda: "faulty" in bench.second.dir.flags, "the member is not faulty")
     time.sleep(10 * SOON_MS / 1000 + LOOK_S)
     assert bench.second.dir.flags >= {"faulty", "blocked"}
     soon = [offset for offset in writes.acknowledged if offset < 8 * CHUNK]
     told(f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through")
     assert writes.acknowledged
     bench.disks.set(1)  # or it repeats the sectors of each for long
-    bench.array.fail(bench.second.device, 1)
-    bench.array.unblock(bench.second.device)
-    bench.array.activate()
-    bench.array.until(lambda: went_on(bench, writes), "the writes wait")
+    bench.array.failures.fail(bench.second.device, 1)
+    bench.array.failures.unblock(bench.second.device)
+    bench.array.admission.activate()
+    bench.array.md.until(lambda: went_on(bench, writes), "the writes wait")
     assert bench.writes(FRESH, b"y").join(7), "what has no room in the list is waited for"
 
 
 def went_on(bench: Bench, writes: Writes) -> bool:
     """Whether all are acknowledged; what md asks meanwhile is answered."""
-    bench.array.answer()
+    bench.array.admission.answer_write_pending()
     return not writes.waiting
 
 
@@ -155,16 +155,16 @@ def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) 
     bench.mark_all()
     bench.disks.set(1, NO_DATA)
     first = bench.writes([0], b"x")
-    bench.array.until(lambda: bool(bench.array.held_by_failure()), "no failure")
+    bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
     time.sleep(LOOK_S)  # md repeats the write sector by sector
-    bench.array.fail(bench.second.device, 1)
+    bench.array.failures.fail(bench.second.device, 1)
     bench.second.dir.write("state", "-blocked")
-    bench.array.activate()
-    bench.array.until(lambda: went_on(bench, first), "the write waits")
+    bench.array.admission.activate()
+    bench.array.md.until(lambda: went_on(bench, first), "the write waits")
     assert bench.second.dir.unacknowledged
     again = bench.writes([0], b"y")
     assert again.join(7) == (level == 1)
-    bench.array.unblock(bench.second.device)
+    bench.array.failures.unblock(bench.second.device)
     assert again.join(7)
 
 
@@ -172,19 +172,19 @@ def test_reads_are_pinned_anew_once_the_failed_writes_are_released(make: Make) -
     """Linux waits for writes in flight where write-mostly changes: for good while they are held."""
     bench = make(1)
     bench.mark_all()
-    bench.array.write_pin()
-    first = next(iter(bench.array.members.values()))
+    bench.array.reads.apply()
+    first = next(iter(bench.array.table.members.values()))
     bench.disks.set(0, NO_DATA)
     writes = bench.writes(FRESH, b"x")
-    bench.array.until(lambda: bool(bench.array.held_by_failure()), "no failure")
+    bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
     bench.disks.set(0)  # or it repeats the sectors of each for long
-    bench.array.fail(first.device, 1)
-    bench.array.write_pin()
+    bench.array.failures.fail(first.device, 1)
+    bench.array.reads.apply()
     assert not writes.acknowledged
-    bench.array.unblock(first.device)
-    bench.array.activate()
-    bench.array.until(lambda: went_on(bench, writes), "the writes wait")
-    assert bench.array.pinned
+    bench.array.failures.unblock(first.device)
+    bench.array.admission.activate()
+    bench.array.md.until(lambda: went_on(bench, writes), "the writes wait")
+    assert bench.array.reads.pinned
     assert "write_mostly" not in bench.second.dir.flags
 
 
@@ -194,7 +194,7 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
     bench.mark_all()
     before = writes_of(bench, 1)
     bench.disks.set(1, Fault(DATA_OFFSET_SECTORS, END, writes_fail=True))
-    writes = Writes(bench.array.device_path, [0], b"x" * CHUNK)
+    writes = Writes(bench.array.md.device_path, [0], b"x" * CHUNK)
     time.sleep(LOOK_S)
     requests, sectors = (new - old for new, old in zip(writes_of(bench, 1), before, strict=True))
     told(f"a failing write of 64 KiB: {requests} requests, {sectors} sectors on the member")
@@ -204,7 +204,7 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
 
 def writes_of(bench: Bench, number: int) -> tuple[int, int]:
     """Requests and sectors written to a member."""
-    member = list(bench.array.members.values())[number]
+    member = list(bench.array.table.members.values())[number]
     words = (member.dir.block / "stat").read_text().split()
     return int(words[4]), int(words[6])
 
@@ -271,10 +271,10 @@ def read_error(bench: Bench) -> tuple[bytes, bytes]:
     for number in (0, 1):
         bench.put(number, 0, old)
     at = DATA_OFFSET_SECTORS
-    if bench.array.geometry.level == 1:
+    if bench.array.md.geometry.level == 1:
         bench.second.dir.write("state", "writemostly")  # the first one is read
     bench.disks.set(0, Fault(at, at + 8, reads_fail=True, writes_ms=500))
-    reader = threading.Thread(target=read, args=(bench.array.device_path, 0, BLOCK), daemon=True)
+    reader = threading.Thread(target=read, args=(bench.array.md.device_path, 0, BLOCK), daemon=True)
     reader.start()
     time.sleep(0.25)
     for number in (0, 1):
@@ -286,8 +286,8 @@ def read_error(bench: Bench) -> tuple[bytes, bytes]:
 
 def unguarded(bench: Bench) -> Bench:
     """As md is by itself: the driver's own cure is taken away."""
-    bench.array.dir.write("max_read_errors", READ_ERRORS_MAX)
-    for member in bench.array.members.values():
+    bench.array.md.dir.write("max_read_errors", READ_ERRORS_MAX)
+    for member in bench.array.table.members.values():
         member.set_flag("failfast", "failfast", on=False)
         member.set_flag("writemostly", "write_mostly", on=False)
     return bench
@@ -304,20 +304,20 @@ def test_a_read_error_undoes_what_another_host_writes(make: Make, level: int) ->
 def test_no_block_is_rewritten_where_read_errors_fail_the_member(make: Make, level: int) -> None:
     """`max_read_errors = 0`; the raid1 of Linux before 6.8 does not know it."""
     bench = unguarded(make(level))
-    bench.array.dir.write("max_read_errors", 0)
+    bench.array.md.dir.write("max_read_errors", 0)
     left = read_error(bench)
     if level == 1 and kernel_version() < (6, 8):
         assert left == (b"o", b"n")
     else:
         assert left == (b"n", b"n")
-        assert next(iter(bench.array.members.values())).dir.flags >= {"faulty", "blocked"}
+        assert next(iter(bench.array.table.members.values())).dir.flags >= {"faulty", "blocked"}
 
 
 @LEVELS
 def test_the_driver_lets_no_block_be_rewritten(make: Make, level: int) -> None:
     bench = make(level)
     assert read_error(bench) == (b"n", b"n")
-    assert next(iter(bench.array.members.values())).dir.flags >= {"faulty", "blocked"}
+    assert next(iter(bench.array.table.members.values())).dir.flags >= {"faulty", "blocked"}
 
 
 @LEVELS
@@ -327,7 +327,7 @@ def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: 
 
     def set_flags(bench: Bench) -> None:
         unguarded(bench)
-        for member in bench.array.members.values():
+        for member in bench.array.table.members.values():
             member.dir.write("state", "failfast")
             if mostly:
                 member.dir.write("state", "writemostly")
@@ -354,10 +354,12 @@ def writers(bench: Bench, count: int, ended: threading.Event) -> list[threading.
 
     def work(seed: int) -> None:
         place = random.Random(seed)
-        blocks = bench.array.geometry.array_sectors * SECTOR // BLOCK
+        blocks = bench.array.md.geometry.array_sectors * SECTOR // BLOCK
         try:
             while not ended.is_set():
-                write(bench.array.device_path, place.randrange(blocks) * BLOCK, os.urandom(BLOCK))
+                write(
+                    bench.array.md.device_path, place.randrange(blocks) * BLOCK, os.urandom(BLOCK)
+                )
         except OSError:
             return
 
@@ -434,7 +436,7 @@ def count_up(bench: Bench, number: int, done: list[int], ended: threading.Event)
         while not ended.is_set():
             value += 1
             data = value.to_bytes(8, "little") * (BLOCK // 8)
-            write(bench.array.device_path, number * CHUNK, data)
+            write(bench.array.md.device_path, number * CHUNK, data)
             done[number] = value
     except OSError:
         return
@@ -442,8 +444,8 @@ def count_up(bench: Bench, number: int, done: list[int], ended: threading.Event)
 
 def answer_all(array: KernelArray, ended: threading.Event) -> None:
     while not ended.is_set():
-        if array.write_pending:
-            array.dir.write("array_state", "active")
+        if array.md.write_pending:
+            array.md.dir.write("array_state", "active")
         time.sleep(0.002)
 
 
@@ -453,7 +455,7 @@ def answer_all(array: KernelArray, ended: threading.Event) -> None:
 @LEVELS
 def test_flushes_reach_every_member_and_discards_wait_in_holds(make: Make, level: int) -> None:
     bench = make(level)
-    path = bench.array.device_path
+    path = bench.array.md.device_path
     write(path, 0, b"z" * CHUNK)
     before = [flushes_of(bench.disks.loop(n)) for n in (0, 1)]
     fd = os.open(path, os.O_RDWR)
@@ -479,10 +481,10 @@ def flushes_of(device: str) -> int:
 def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int) -> None:
     """md ignores it: the members differ from then on in what nobody needs any more."""
     bench = make(level)
-    write(bench.array.device_path, 0, b"z" * CHUNK)
+    write(bench.array.md.device_path, 0, b"z" * CHUNK)
     bench.disks.set(1, NO_DATA)
-    tool("blkdiscard", "--length", str(CHUNK), bench.array.device_path)
-    assert not bench.array.held_by_failure()
+    tool("blkdiscard", "--length", str(CHUNK), bench.array.md.device_path)
+    assert not bench.array.table.held_by_failure()
     assert (bench.data(0, 0, 1), bench.data(1, 0, 1)) == (b"\0", b"z")
 
 
@@ -491,8 +493,8 @@ def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int
 
 def test_the_ioctls_tell_what_sysfs_tells(make: Make) -> None:
     bench = make(10)
-    members = list(bench.array.members.values())
-    with MdDevice(bench.array.device_path) as opened:
+    members = list(bench.array.table.members.values())
+    with MdDevice(bench.array.md.device_path) as opened:
         info = opened.array_info()
         disks = [opened.disk_info(number) for number in range(2)]
     assert (info.level, info.raid_disks, info.active_disks, info.failed_disks) == (10, 2, 2, 0)
@@ -505,8 +507,8 @@ def test_the_ioctls_tell_what_sysfs_tells(make: Make) -> None:
 def test_what_mdadm_does_to_a_running_array(make: Make) -> None:
     """It looks; it changes and stops nothing."""
     bench = make(1)
-    path, member = bench.array.device_path, bench.disks.path(1)
-    before = [m.dir.flags for m in bench.array.members.values()]
+    path, member = bench.array.md.device_path, bench.disks.path(1)
+    before = [m.dir.flags for m in bench.array.table.members.values()]
     for words, rc in (
         (("--detail", path), 0),
         (("--detail", "--scan"), 0),
@@ -521,5 +523,5 @@ def test_what_mdadm_does_to_a_running_array(make: Make) -> None:
     ):
         done = subprocess.run(["mdadm", *words], capture_output=True, check=False)
         assert done.returncode == rc, (words, done)
-    assert [m.dir.flags for m in bench.array.members.values()] == before
-    assert bench.array.dir.read("sync_action") == "frozen"
+    assert [m.dir.flags for m in bench.array.table.members.values()] == before
+    assert bench.array.md.dir.read("sync_action") == "frozen"

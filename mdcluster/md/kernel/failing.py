@@ -1,0 +1,228 @@
+"""Failing a member of a kernel array, and unblocking the writes that wait for that. Blocking.
+
+md acknowledges writes that miss a faulty member. So a gated member is set faulty only once no node
+uses it; until then its closed gate holds them (`failure.py`). A member without a gate is set faulty
+when its I/O has returned, or when all other nodes are about to do the same.
+"""
+
+import time
+from dataclasses import dataclass
+
+from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.md.driver import DriverError, MemberLostError
+from mdcluster.md.kernel import read_only
+from mdcluster.md.kernel.admission import Admission
+from mdcluster.md.kernel.attached import Attached, status_of
+from mdcluster.md.kernel.blocked import BlockedWrites
+from mdcluster.md.kernel.failure import Event, Phase
+from mdcluster.md.kernel.freezer import Freezer
+from mdcluster.md.kernel.gates import Gate, answers
+from mdcluster.md.kernel.reads import READ_ERRORS_MAX, ReadPolicy
+from mdcluster.md.kernel.record import Record
+from mdcluster.md.kernel.state import TRY_S, ArrayDevice
+from mdcluster.md.kernel.table import MemberTable
+
+BAD_BLOCKS_MAX = 512
+"""MAX_BADBLOCKS of include/linux/badblocks.h."""
+STUCK_S = 1.0
+"""After which a closed gate is released although other nodes are still applying the failure."""
+
+
+@dataclass(eq=False)
+class Failures:
+    md: ArrayDevice
+    table: MemberTable
+    record: Record
+    admission: Admission
+    blocked: BlockedWrites
+    freezer: Freezer
+    reads: ReadPolicy
+
+    def committed(self, state: ArrayState) -> None:
+        """Close the gates of members that this state has dropped. Never waits.
+
+        Left to `fail`: a member that md needs until another is taken in, and one that is split off,
+        which must get the writes in flight.
+        """
+        in_use = {m.device for m in state.writable}
+        replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
+        for member in self.table.members.values():
+            if member.gate is None:
+                continue
+            needed = member.good and (
+                member.entry.role in replaced or self.table.is_last_good(member)
+            )
+            if member.device in in_use:
+                member.gate.handle(Event.COMMITTED_IN_USE)
+            elif member.phase is Phase.INHERITED or not (needed or state.is_split(member.device)):
+                member.gate.handle(Event.COMMITTED_FAULTY)
+
+    def fail(self, device: DeviceId, drain_s: float) -> None:
+        """Stop using a member. With a gate, that closes, and md learns of it in `unblock`.
+
+        Without a gate: `faulty`, once its I/O has returned; `hasten`, or drain_s, end that wait.
+        """
+        member = self.table.attached(device)
+        if member.failed and "faulty" in member.dir.flags:
+            return
+        if self.md.read_only:
+            read_only.fail_member(self.md, member)
+            self.reads.apply()
+            return
+        if self.table.is_last_good(member):
+            raise MemberLostError(
+                f"array {self.md.name}: {member.path} is the last good member, it cannot be failed"
+            )
+        with self.admission.answering:
+            self.admission.activated = False
+        if member.gate:
+            member.gate.handle(Event.COMMITTED_FAULTY)
+        self.table.mark_failed(member)
+        self.record.save()
+        member.set_changing(False)
+        # Also if md failed it by itself: the sync thread may be waiting for a failed write, and
+        # `hasten` can end that wait only while this commit is being applied.
+        if self.freezer.syncing:
+            self.freezer.freeze()
+        if "faulty" in member.dir.flags:
+            return
+        if member.phase is Phase.ISOLATED and member.entry.role >= 0:
+            self.md.dir.write(
+                "max_read_errors", READ_ERRORS_MAX if self.table.has_single_copy else 0
+            )
+            return
+        if member.entry.role >= 0:
+            self._block_writes(member)
+            end_s = time.monotonic() + drain_s
+            while self._is_waited_for(member) and time.monotonic() < end_s:
+                time.sleep(TRY_S)
+        self.md.set_faulty(member.md_number)
+        self.reads.guard_reads()
+
+    def _block_writes(self, member: Attached) -> None:
+        """raid10 heeds `blocked` only on its first roles, whichever members a write goes to
+        (raid10.c, wait_blocked_dev). So one of those stands in for a later one."""
+        member.dir.write("state", "blocked")
+        copies = self.md.geometry.copies
+        if self.md.state.level == 10 and member.entry.role >= copies:
+            first = (
+                m
+                for m in self.table.members.values()
+                if 0 <= m.entry.role < copies and not m.failed
+            )
+            if other := next(first, None):
+                other.standing_in = True
+                self.record.save()
+                other.dir.write("state", "blocked")
+
+    def _end_standing_in(self) -> None:
+        for member in self.table.members.values():
+            if member.standing_in:
+                if "faulty" not in member.dir.flags and not member.dir.unacknowledged:
+                    member.dir.write("state", "-blocked")
+                member.standing_in = False
+                self.record.save()
+
+    def report(self, member: Attached) -> None:
+        """It has failed where md does not see it: told like any other, and pending until then."""
+        if member.gate and not answers(member.disk):
+            member.gate.trip()
+        elif not self.table.is_last_good(member):
+            member.standing_in = False
+            self._block_writes(member)
+
+    @staticmethod
+    def _is_waited_for(member: Attached) -> bool:
+        """What was in flight to a device that is gone may still return, and nothing shows it; nor
+        does anything while it has no path."""
+        place = member.dir
+        unknown = not member.gate and (place.is_gone or place.has_no_path)
+        waits = unknown or place.writes_in_flight > 0
+        return waits and "faulty" not in place.flags
+
+    def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
+        """`fail` waits for these no longer; to set them faulty takes no lock."""
+        members = [m for m in self.table.members.values() if m.device in failed]
+        gated = [m for m in members if m.gate and _may_release(m.gate, everywhere=free)]
+        if self.blocked.md_waits:  # `faulty` would block writes until md's lock is free
+            for member in gated:
+                assert member.gate is not None
+                member.gate.release()
+            if free or gated:
+                self.blocked.release(failed)
+            return
+        for member in members:
+            if member in gated:
+                self._release_early(member)
+            elif member.failed and not member.held_at_gate and self._is_waited_for(member):
+                self.md.set_faulty(member.md_number)
+
+    def _release_early(self, member: Attached) -> None:
+        """A step ahead of `unblock` waits for I/O that the gate holds."""
+        with self.admission.releasing:
+            self._release_gate(member)
+            if "faulty" in member.dir.flags:
+                self.table.mark_failed(member)
+                member.dir.write("state", "-write_error")
+                member.dir.write("state", "-blocked")
+
+    def _release_gate(self, member: Attached) -> None:
+        """`faulty` first, so that md does not retry the held writes sector by sector."""
+        assert member.gate is not None
+        try:
+            if "faulty" not in member.dir.flags and not self.table.is_last_good(member):
+                self.md.set_faulty(member.md_number)
+        finally:
+            member.gate.release()
+
+    def unblock(self, device: DeviceId) -> None:
+        """`-blocked`; the last good member's failed writes are let go, and fail.
+
+        What md remembers as failed is dealt with first, of a faulty member as well: a raid10 would
+        else wait for it in each later write to that block (raid10.c, wait_blocked_dev).
+        """
+        member = self.table.members.get(device)
+        if member is None:
+            return
+        if member.gate and member.failed:
+            self._release_gate(member)
+            self.reads.guard_reads()
+        status = status_of(member)
+        holds = not status.faulty and (status.blocked or status.unacknowledged_errors)
+        if holds and not self.table.is_last_good(member):
+            raise DriverError(
+                f"array {self.md.name}: {member.path} is not faulty; its writes stay blocked"
+            )
+        if status.faulty and not member.failed:  # md has done it by itself
+            self.table.mark_failed(member)
+            self.reads.guard_reads()
+            if member.gate:
+                member.gate.release()
+        if not status.faulty:
+            if member.gate:
+                member.gate.refused()
+            self.blocked.release_last_copy()  # before 6.7 md's lock is needed for what follows
+            self._acknowledge(member)
+        # With this flag md would leave the member out of every later write to a bad block.
+        member.dir.write("state", "-write_error")
+        member.dir.write("state", "-blocked")
+        self._end_standing_in()
+
+    def _acknowledge(self, member: Attached) -> None:
+        """All its bad blocks; one read shows a page of them, and md remembers BAD_BLOCKS_MAX.
+        More may come meanwhile: none is acknowledged before it is complete."""
+        for _ in range(BAD_BLOCKS_MAX):
+            extents = member.dir.unacknowledged
+            self.blocked.complete(member, extents)
+            for first, length in extents:
+                member.dir.write("bad_blocks", f"{first} {length}")
+            if not extents:
+                return
+
+
+def _may_release(gate: Gate, *, everywhere: bool) -> bool:
+    """Whether md may see the errors of a member whose failure is committed. everywhere: all other
+    nodes have applied that; otherwise they are at it, and have closed their gates already."""
+    if gate.phase is Phase.ISOLATED:
+        return everywhere or gate.phase_age_s >= STUCK_S
+    return gate.failure.in_outage and (everywhere or gate.failure.reported)

@@ -1,0 +1,53 @@
+"""What the next daemon must know of a running kernel array, kept current in its notes."""
+
+import threading
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from mdcluster.md.kernel.notes import Notes, write_notes
+from mdcluster.md.kernel.state import ArrayDevice
+from mdcluster.md.kernel.table import MemberTable
+
+
+@dataclass(eq=False)
+class Record:
+    md: ArrayDevice
+    table: MemberTable
+    folder: Path
+    slot_offset_sectors: int = -1
+    copies_all: bool = False
+    """md's next sync ignores the bitmap: from when a device gets a role that it did not have until
+    a sync is complete (raid1.c and raid10.c, fullsync)."""
+    grown: bool = False  # and not resynced here: see `OwnSlot.resize`
+    _noting: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def path(self) -> Path:
+        return self.folder / f"{self.md.dir.name}.json"
+
+    def save(self) -> None:
+        """After any change of what it holds; also wakes the watcher."""
+        members = self.table.members.values()
+        notes = Notes(
+            self.md.state.uuid,
+            self.slot_offset_sectors,
+            self.md.read_only,
+            {m.dir.name: (m.number, m.device, m.path) for m in members},
+            self.copies_all or self.grown,
+            tuple(m.dir.name for m in members if m.gate),
+            tuple(m.device for m in self.table.just_failed),
+            tuple(m.device for m in members if m.standing_in),
+        )
+        with self._noting:
+            write_notes(self.path, notes)
+        self.table.members_changed()
+
+    def set_copies_all(self, on: bool) -> None:
+        if self.copies_all != on:
+            self.copies_all = on
+            self.save()
+
+    def resynced(self) -> None:
+        """By the bitmap, all of it."""
+        self.copies_all = self.grown = False
+        self.save()

@@ -1,0 +1,97 @@
+"""The released names of the kernel driver, from when an array was one object instead of parts.
+
+Nothing in mdcluster uses them, and the type checker does not see them.
+"""
+
+from collections.abc import Callable
+from functools import wraps
+from importlib import import_module
+from inspect import isfunction
+from typing import Any, Final
+
+_FLAT_NAMES: Final = {
+    "md": """
+        name device_path holders suspended_sectors write_pending thread_idle mismatched_sectors
+        is_old_md until shown_sectors state geometry read_only shut dir
+    """,
+    "table": """
+        member_statuses writes_in_flight waits_for_devices why_not_change held_by_failure
+        has_reason_to_wait calm=is_quiet vacant recovering keep_member=add drop_member=remove
+        attached counting_beside=in_sync_besides mark_failed outgoing is_last_good strangers
+        retry members just_failed was_degraded members_changed
+    """,
+    "record": """
+        note_members=save note_copies_all=set_copies_all note_resynced=resynced copies_all grown
+    """,
+    "admission": """
+        unanswered=why_writes_wait activate answer=answer_write_pending
+        answer_nobody=answer_while_suspended once_released=run_or_postpone activated answering
+    """,
+    "blocked": """
+        in_the_way=md_waits free=release also_free=add_failed free_last=release_last_copy
+        complete
+    """,
+    "ranges": """
+        suspend holds_as_asked=is_as_requested whole_held=all_suspended drained held_sectors
+        all_held
+    """,
+    "freezer": """
+        freeze was_unfrozen refreeze thawed_by_md claim_sync start_action syncing
+    """,
+    "reads": """
+        write_pin=apply guard_reads balance balanced pinned
+    """,
+    "bitmap": """
+        tell_what_it_copies=mark_what_md_copies slot
+    """,
+    "failures": """
+        fail report hasten unblock
+    """,
+    "roles": """
+        attach remove add give_role take_in change_role marking keep_spares=protect_spares
+    """,
+    "shape": """
+        set_raid_disks set_size show set_bitmap
+    """,
+}
+"""By part of `KernelArray`: each name that the array itself has, with `=` its name in the part."""
+_MOVED: Final = {
+    "state": {"KernelState": "array.KernelArray", "Attached": "attached", "status_of": "attached"},
+    "holds": {
+        "KernelHolds": "array.KernelArray",
+        "READ_ERRORS_MAX": "reads",
+        "REFUSED_S": "blocked",
+        "EXTENTS_SHOWN": "blocked",
+    },
+    "members": {"KernelMembers": "array.KernelArray", "BAD_BLOCKS_MAX": "failing"},
+}
+
+
+def released_names(module: str) -> Callable[[str], Any]:
+    """The `__getattr__` of a module that names have moved out of."""
+    package, _, old_home = module.rpartition(".")
+
+    def attribute(name: str) -> Any:
+        if name not in _MOVED[old_home]:
+            raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        home, _, new_name = _MOVED[old_home][name].partition(".")
+        return getattr(import_module(f"{package}.{home}"), new_name or name)
+
+    return attribute
+
+
+def add_flat_names(array: type, **parts: type) -> None:
+    for part, words in _FLAT_NAMES.items():
+        for word in words.split():
+            old, _, new = word.partition("=")
+            setattr(array, old, _forwarder(parts[part], part, new or old))
+
+
+def _forwarder(kind: type, part: str, name: str) -> object:
+    def get(array: object) -> Any:
+        return getattr(getattr(array, part), name)
+
+    method = getattr(kind, name, None)
+    if isfunction(method) and method.__name__ == name:
+        return wraps(method)(lambda array, *args, **named: get(array)(*args, **named))
+    return property(get, lambda array, value: setattr(getattr(array, part), name, value))

@@ -1,0 +1,143 @@
+"""Changes to the shape of a running kernel array: its roles, its size and its bitmap. Blocking."""
+
+import time
+from dataclasses import dataclass, replace
+from functools import partial
+
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.admission import Admission
+from mdcluster.md.kernel.bitmap import Bitmap
+from mdcluster.md.kernel.freezer import Freezer
+from mdcluster.md.kernel.holds import SuspendedRanges
+from mdcluster.md.kernel.members import Roles
+from mdcluster.md.kernel.reads import ReadPolicy
+from mdcluster.md.kernel.record import Record
+from mdcluster.md.kernel.state import SAMPLE_GAP_S, ArrayDevice, kernel_version, run_in_thread
+from mdcluster.md.kernel.table import MemberTable
+from mdcluster.md.raid import geometry_of
+
+
+@dataclass(eq=False)
+class Shape:
+    md: ArrayDevice
+    table: MemberTable
+    record: Record
+    admission: Admission
+    ranges: SuspendedRanges
+    freezer: Freezer
+    reads: ReadPolicy
+    bitmap: Bitmap
+    roles: Roles
+
+    def set_raid_disks(self, raid_disks: int) -> None:
+        """raid1_reshape of drivers/md/raid1.c: members close ranks. Where nobody has written yet it
+        asks for a write-pending to be answered, and waits for that (md_allow_write of md.c)."""
+        if self.md.state.level != 1:
+            raise DriverError(
+                f"array {self.md.name}: cannot change the number of devices of a raid10"
+            )
+        held = [m for m in self.table.members.values() if m.dir.slot >= 0]
+        if self.freezer.syncing or len(held) > raid_disks:
+            why = (
+                "a sync is running" if self.freezer.syncing else f"{len(held)} members have a role"
+            )
+            raise DriverError(
+                f"array {self.md.name}: cannot change to {raid_disks} raid devices: {why}"
+            )
+        with self.ranges.all_suspended():
+            run_in_thread(
+                partial(self.md.dir.write, "raid_disks", raid_disks),
+                self.admission.answer_while_suspended,
+            )
+        self.table.was_degraded = True
+        self.md.state = replace(self.md.state, raid_disks=raid_disks)
+        self.md.geometry = geometry_of(self.md.state)
+        for member in held:
+            member.entry = replace(member.entry, role=member.dir.slot)
+
+    def set_size(self, size_sectors: int, shown_sectors: int) -> None:
+        """array_size is pinned to the smaller size before component_size changes: md never uses
+        less than it shows (raid1_resize of drivers/md/raid1.c). Of a spectator's array it changes
+        only what it shows (update_size of drivers/md/md.c): that grows when it is started anew."""
+        if size_sectors != self.md.state.size_sectors and not self.md.read_only:
+            self._check_size(size_sectors)
+            self.show(min(shown_sectors, self.md.shown_sectors))
+            self._use(size_sectors)
+        if shown_sectors < self.md.state.size_sectors:
+            self.show(shown_sectors)
+        else:
+            self.md.dir.write("array_size", "default")
+            self.md.shown_sectors = self.md.state.size_sectors
+
+    def show(self, size_sectors: int) -> None:
+        """To applications: so much of each member, whatever md uses."""
+        shown = geometry_of(replace(self.md.state, size_sectors=size_sectors)).array_sectors
+        self.md.dir.write("array_size", shown // 2)
+        self.md.shown_sectors = size_sectors
+
+    def _use(self, size_sectors: int) -> None:
+        """md waits for all I/O where it has a bitmap, and keeps only those bits of it that it has
+        to copy (md_bitmap_resize of drivers/md/md-bitmap.c): all that a member may miss are."""
+        if size_sectors > self.md.state.size_sectors:
+            for member in self.table.members.values():
+                member.dir.write("size", size_sectors // 2)
+        elif self.bitmap.slot is not None and self.table.was_degraded:
+            self.bitmap.slot.merge_own()
+        self.record.grown = self.record.grown or size_sectors > self.md.state.size_sectors
+        self.record.save()
+        with self.ranges.all_suspended():
+            self.md.dir.write("component_size", size_sectors // 2)
+        self.md.state = replace(self.md.state, size_sectors=size_sectors)
+        self.md.geometry = geometry_of(self.md.state)
+        if self.bitmap.slot is not None:
+            self.bitmap.slot.resize()
+        self.reads.apply()
+
+    def _check_size(self, size_sectors: int) -> None:
+        small = [m for m in self.table.members.values() if m.entry.data_size_sectors < size_sectors]
+        why = ""
+        if self.freezer.syncing:
+            why = "a sync is running"
+        elif small:
+            why = f"{small[0].path} has {small[0].entry.data_size_sectors}"
+        elif self.bitmap.slot is not None and not self.bitmap.slot.reaches(size_sectors):
+            why = "its bitmap slot does not cover that size"
+        if why:
+            raise DriverError(
+                f"array {self.md.name}: cannot use {size_sectors} sectors of each member: {why}"
+            )
+
+    def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
+        """Add a bitmap to the running array, or (-1) remove it."""
+        if self.freezer.syncing:
+            raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
+        with self.ranges.all_suspended():
+            # A raid1 counts a failed write as drained; that write would have no bit.
+            for gap_s in (0, SAMPLE_GAP_S):
+                time.sleep(gap_s)
+                self.md.until(lambda: self.md.thread_idle, "md did not finish its writes")
+                self.admission.refuse_if_pending()
+            try:
+                if slot_offset_sectors < 0:
+                    self._move_bitmap("none")
+                else:
+                    fresh = chunk_sectors not in (0, self.md.state.bitmap_chunk_sectors)
+                    if fresh:
+                        self.md.state = replace(self.md.state, bitmap_chunk_sectors=chunk_sectors)
+                    self.bitmap.configure(
+                        slot_offset_sectors, has_head=kernel_version() >= (6, 18), fresh=fresh
+                    )
+                    self._move_bitmap(f"+{slot_offset_sectors}")
+            finally:
+                self.bitmap.use(self.bitmap.slot if self.bitmap.is_in_use() else None)
+
+    def _move_bitmap(self, location: str) -> None:
+        """md refuses that while frozen (md-bitmap.c, location_store); sync_max bars any copying."""
+        self.roles.protect_spares()
+        self.freezer.claim_sync()
+        with self.reads.balanced():
+            try:
+                self.freezer.start_action("idle")
+                self.table.retry(partial(self.md.dir.write, "bitmap/location", location))
+            finally:
+                self.freezer.freeze()

@@ -1,0 +1,223 @@
+"""The members of a kernel array: which hold the data, which have failed, which keep md waiting.
+
+Blocking, but it changes nothing in md.
+"""
+
+import errno
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from mdcluster.core.model import DeviceId
+from mdcluster.md.driver import DriverError, MemberStatus
+from mdcluster.md.kernel.attached import Attached, status_of
+from mdcluster.md.kernel.gates import Disk, Gates
+from mdcluster.md.kernel.state import (
+    DEVICES_S,
+    GIVE_UP_S,
+    SILENT_S,
+    TRY_S,
+    ArrayDevice,
+)
+from mdcluster.md.kernel.sysfs import (
+    AttributeFault,
+    MemberDir,
+)
+from mdcluster.md.raid import Geometry
+
+_PASSING: Final = (errno.EBUSY, errno.EAGAIN)
+
+
+@dataclass(eq=False)
+class MemberTable:
+    md: ArrayDevice
+    gates: Gates | None
+    members: Mapping[DeviceId, Attached] = field(default_factory=dict)  # see `add`
+    just_failed: tuple[Attached, ...] = ()  # in sync until then; since the last `activate`
+    was_degraded: bool = False  # md has marked what it wrote meanwhile as needed
+    members_changed: Callable[[], None] = lambda: None
+    failure_due: Callable[[], None] = lambda: None
+
+    @property
+    def name(self) -> str:
+        return self.md.name
+
+    @property
+    def geometry(self) -> Geometry:
+        return self.md.geometry
+
+    def member_statuses(self) -> tuple[MemberStatus, ...]:
+        """In the order of roles, spares last."""
+        found = sorted(
+            self.members.values(), key=lambda m: (m.entry.role < 0, m.entry.role, m.entry.number)
+        )
+        return tuple(status_of(member) for member in found)
+
+    @property
+    def writes_in_flight(self) -> int:
+        """On members that are not faulty."""
+        members = (m for m in self.members.values() if not (m.failed and m.gate))
+        return sum(m.dir.writes_in_flight for m in members if "faulty" not in m.dir.flags)
+
+    @property
+    def in_outage(self) -> bool:
+        """Whether a gate is retrying a member's I/O."""
+        return any(member.in_outage for member in self.members.values())
+
+    @property
+    def waits_at_gate(self) -> bool:
+        """Whether md waits for something that has no deadline: a path, or this node's lease."""
+        gates = (member.gate for member in self.members.values())
+        return self.in_outage or any(gate and gate.failure.paused for gate in gates)
+
+    @property
+    def waits_for_devices(self) -> bool:
+        """Whether a member has any access that did not return yet: md may be waiting for that."""
+        for member in self.members.values():
+            with suppress(AttributeFault):  # it is being taken out
+                if member.owes_io:
+                    return True
+        return self.md.dir.is_accessed and not self.held_by_failure()
+
+    def why_not_change(self) -> str:
+        """What md would wait for, in words: a failure that is not released, or a member that has
+        answered nothing for SILENT_S although it was asked."""
+        end_s = time.monotonic() + SILENT_S
+        before = {member: member.dir.answered for member in self.members.values()}
+        while True:
+            silent = [m for m, n in before.items() if m.owes_io and m.dir.answered == n]
+            why = self.held_by_failure() or (f"{silent[0].path} does not answer" if silent else "")
+            if not why or time.monotonic() >= end_s:
+                return why and f"{why}; md cannot change members until that is resolved"
+            time.sleep(TRY_S)
+
+    def held_by_failure(self) -> str:
+        """Which member's failure is not released yet, in words ('' for none)."""
+        return self.refused_by(self.members.values())
+
+    @staticmethod
+    def refused_by(members: Iterable[Attached]) -> str:
+        for member in members:
+            status = status_of(member)
+            if status.blocked or (status.unacknowledged_errors and not status.faulty):
+                return f"the failure of {member.path} is pending"
+        return ""
+
+    @property
+    def has_reason_to_wait(self) -> bool:
+        """Whether md may come back from whatever it is at, however long that takes."""
+        return bool(self.held_by_failure()) or self.waits_for_devices
+
+    @property
+    def is_quiet(self) -> bool:
+        """No failure, nothing on its way: nothing can be hidden behind a write-pending."""
+        return not self.held_by_failure() and self.md.thread_idle and not self.writes_in_flight
+
+    @property
+    def vacant(self) -> frozenset[int]:
+        """The roles that nobody has."""
+        in_use = {m.entry.role for m in self.members.values() if not m.failed}
+        return frozenset(range(self.md.geometry.raid_disks)) - in_use
+
+    @property
+    def recovering(self) -> list[Attached]:
+        """Members with a role that are written and not yet in sync, for the cluster."""
+        members = self.members.values()
+        return [m for m in members if m.entry.role >= 0 and not m.good and not m.failed]
+
+    def add(self, member: Attached) -> None:
+        """All are replaced at once, for other threads look at them at any time."""
+        member.dir.count_accesses()
+        if member.gate is not None:
+            member.gate.mirrors = partial(self._mirrors, member)
+            member.gate.on_due = lambda: self.failure_due()  # noqa: PLW0108 - it is set later
+        self.members = {**self.members, member.device: member}
+
+    def _mirrors(self, member: Attached) -> list[list[Disk]]:
+        good = [m for m in self.members.values() if m is not member and m.good and not m.failed]
+        groups = (group for group in self.md.geometry.groups if member.entry.role in group)
+        return [[m.disk for m in good if m.entry.role in group] for group in groups]
+
+    def remove(self, device: DeviceId) -> None:
+        """md has let go of it."""
+        member = self.members.get(device)
+        self.members = {d: m for d, m in self.members.items() if d != device}
+        if member and member.gate and self.gates:
+            self.gates.remove(member.gate)
+
+    def attached(self, device: DeviceId) -> Attached:
+        member = self.members.get(device)
+        if member is None:
+            raise DriverError(f"array {self.md.name}: device {device} is not attached on this node")
+        return member
+
+    def in_sync_besides(self, member: Attached) -> list[Attached]:
+        """The others for which md calls a write done once they have it: also who has recovered, if
+        no commit says so yet."""
+        others = [m for m in self.members.values() if m is not member and not m.failed]
+        return [m for m in others if "in_sync" in m.dir.flags]
+
+    def mark_failed(self, member: Attached) -> None:
+        if not member.failed and (member.good or "in_sync" in member.dir.flags):
+            self.just_failed += (member,)
+        member.failed = self.was_degraded = True
+
+    @property
+    def outgoing(self) -> list[Attached]:
+        """Failed members that may have taken a write which is still held. md will report success
+        for it (raid1.c, raid1_end_write_request: R1BIO_Uptodate stays set)."""
+        in_use = [m for m in self.members.values() if m.good and not m.failed]
+        return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
+
+    def is_last_good(self, member: Attached) -> bool:
+        """Whether data would be lost to reads without it."""
+        good = {
+            m.entry.role
+            for m in self.members.values()
+            if m is not member and m.good and not m.failed and "in_sync" in m.dir.flags
+        }
+        return member.good and any(
+            member.entry.role in roles and roles.isdisjoint(good)
+            for roles in self.md.geometry.groups
+        )
+
+    @property
+    def has_single_copy(self) -> bool:
+        """Whether some data has one copy in sync."""
+        return any(self.is_last_good(member) for member in self.members.values())
+
+    @property
+    def wants_gates(self) -> bool:
+        """A read-only array acknowledges no write."""
+        return self.gates is not None and self.gates.enabled and not self.md.read_only
+
+    @property
+    def ungated(self) -> list[Attached]:
+        """Members in use that should have a gate: an earlier daemon attached them without."""
+        members = self.members.values()
+        return [m for m in members if self.wants_gates and not m.gate and not m.failed]
+
+    @property
+    def strangers(self) -> list[MemberDir]:
+        """What md has attached, and this driver did not."""
+        known = {member.dir.name for member in self.members.values()}
+        return [place for place in self.md.dir.members() if place.name not in known]
+
+    def retry(self, step: Callable[[], None]) -> None:
+        """Until md takes it: it may be busy for a moment, or until a device has answered.
+        AttributeFault of the last try."""
+        now_s = time.monotonic()
+        end_s, last_s = now_s + GIVE_UP_S, now_s + DEVICES_S
+        while True:
+            try:
+                step()
+                return
+            except AttributeFault as error:
+                now_s = time.monotonic()
+                late = now_s >= end_s and (now_s >= last_s or not self.waits_for_devices)
+                if late or error.errno not in _PASSING:
+                    raise
+            time.sleep(TRY_S)
