@@ -36,7 +36,7 @@ from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.export import BlockBackend, NbdExport, Negotiation
 from mdcluster.md.nbd.protocol import Command, NbdError, NbdProtocolError, Request
 from mdcluster.md.nbd.replies import ReplyQueue
-from mdcluster.md.nbd.socket import StreamSocket
+from mdcluster.md.nbd.socket import StreamSocket, accept
 
 __all__ = ["BlockBackend", "NbdLimits", "NbdServer", "NbdServerError"]
 
@@ -306,10 +306,9 @@ class NbdServer:
                 self.path.unlink()
 
     async def _accept(self, listener: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         while True:
             try:
-                sock, _ = await loop.sock_accept(listener)
+                sock = await accept(listener)
             except OSError as error:
                 _LOG.warning("NBD %s: cannot accept on %s: %s",
                              self._export.name, self.path, error)  # fmt: skip

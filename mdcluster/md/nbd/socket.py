@@ -18,6 +18,20 @@ _BURST_BYTES: Final = 1 << 20
 _SEND_BUFFER_BYTES: Final = 2 << 20  # takes a large reply in one call; net.core.wmem_max caps it
 
 
+async def accept(listener: socket.socket) -> socket.socket:
+    """As `loop.sock_accept`, which logs a traceback if it is cancelled as a client connects."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener.fileno(), readable.set)
+    try:
+        while True:
+            with suppress(BlockingIOError):
+                return listener.accept()[0]
+            await readable.wait()
+            readable.clear()
+    finally:
+        loop.remove_reader(listener.fileno())
+
+
 class StreamSocket:
     """Owns a connected non-blocking stream socket; one reader, any number of senders."""
 

@@ -811,3 +811,14 @@ async def test_connections_are_bounded(
 def test_impossible_limits_are_refused(limits: dict[str, int]) -> None:
     with pytest.raises(ValueError, match="must be"):
         NbdLimits(**limits)
+
+
+async def test_a_client_that_connects_as_the_server_stops_logs_no_error(tmp_path, caplog):
+    server = NbdServer(tmp_path / "r.sock", "r", MemoryBackend())
+    await server.start()
+    await asyncio.sleep(0)
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect(str(server.path))
+        await asyncio.sleep(0)  # the stop runs in the same turn as the listener's callback, first
+        await server.stop()
+    assert [record.message for record in caplog.records if record.levelno >= logging.ERROR] == []
