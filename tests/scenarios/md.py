@@ -20,7 +20,7 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.geometry import end_sectors
+from mdcluster.core.rules.geometry import end_sectors, survives_without
 from tests.scenarios import words
 from tests.scenarios.script import ScenarioError
 from tests.scenarios.words import MIB
@@ -38,6 +38,8 @@ class Md(Peer):
         self.holds = {}
         self.holding_all = False
         self.blocked: dict[ArrayId, set[DeviceId]] = {}
+        self.dropped: dict[ArrayId, set[DeviceId]] = {}  # out of use until the array stops
+        self.torn: set[ArrayId] = set()  # their next stop is unclean
         self.pending: set[ArrayId] = set()  # write-pending since a failure, until `active`
         self.unseen: set[ArrayId] = set()  # arrays with a failed write md has not reported
         self.syncing: dict[ArrayId, tuple[SyncKind, int]] = {}
@@ -110,6 +112,9 @@ class Md(Peer):
         needs_unused = effect.stopping or effect.readonly or effect.check_unused
         if needs_unused and effect.array in self.busy_arrays:
             problem = "the array is open by 1 client(s)"
+        elif effect.stopping and effect.array in self.torn:
+            problem = "the stop was unclean"
+            self.event(ev.StoppedUncleanly(effect.array))
         elif effect.readonly:
             self.shut[effect.op] = effect.array
         for claim in effect.claims:
@@ -134,6 +139,8 @@ class Md(Peer):
     def _apply(self, effect: fx.Apply, problem: str) -> ev.Event:
         state = effect.entry.state
         assert isinstance(state, ArrayState)
+        if not survives_without(state, *self.dropped.get(state.uuid, ())):
+            return ev.Applied(effect.entry.key, effect.entry.stamp, "the last good member", True)
         if not problem and self.life in state.running:
             self.md[state.uuid] = state
             if state.readonly or not any(op >> 32 >= effect.entry.stamp.term for op in self.shut):
@@ -149,7 +156,9 @@ class Md(Peer):
         if effect.array in self.busy_arrays and not effect.force:
             return ev.ArrayKept(effect.array, "it is open by 1 client(s)")
         self.md.pop(effect.array, None)
-        clean = self.clean(effect.array)
+        clean = self.clean(effect.array) and effect.array not in self.torn
+        self.torn.discard(effect.array)
+        self.dropped.pop(effect.array, None)
         self.blocked.pop(effect.array, None)  # what was held has failed
         self.pending.discard(effect.array)
         self.unseen.discard(effect.array)

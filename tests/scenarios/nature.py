@@ -116,6 +116,15 @@ class Nature:
         host.unseen.discard(a)
         host.event(MemberFailed(a, d, "write error"))
 
+    def do_member_dropped(self, name, array, device):
+        """member-dropped b r0 d1: the same, and md of host b never uses d1 again."""
+        self._live(name).dropped.setdefault(m.ArrayId(array), set()).add(m.DeviceId(device))
+        self.do_member_fails(name, array, device)
+
+    def do_torn_write(self, name, array):
+        """torn-write b r0: a failed write of host b has left the members different."""
+        self._live(name).torn.add(m.ArrayId(array))
+
     def do_member_rewritten(self, name: str, array: str, device: str) -> None:
         """member-rewritten b r0 d1: md of host b has mended read errors of d1 by writing to it."""
         event = MemberFailed(m.ArrayId(array), m.DeviceId(device), "read errors", m.Doubt.REWRITTEN)
