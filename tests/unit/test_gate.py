@@ -132,6 +132,7 @@ WRITERS = {
     "mdcluster/members/places.py": "where members were last, in the state directory",
     "mdcluster/metadata/device.py": "DeviceWriter: asks its check before each write",
     "mdcluster/md/member_io.py": "the data path: copying asks the gate, see embedded_sync.py",
+    "mdcluster/md/kernel/block_size.py": "a loop device over an empty file in memory",
     "mdcluster/md/kernel/dm.py": "the control device of device-mapper",
     "mdcluster/md/kernel/notes.py": "what a restarted daemon must know, below /run",
     "mdcluster/md/kernel/selftest_bench.py": "the self-test's own loop devices",

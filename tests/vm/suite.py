@@ -11,11 +11,11 @@ LOOK_S = 2.0
 
 
 def run_inside(
-    guest: Guest, capsys: pytest.CaptureFixture[str], *arguments: str, limit_s: float
+    guest: Guest, capsys: pytest.CaptureFixture[str], *arguments: str, limit_s: float, env=None
 ) -> str:
     """What it prints, which is also shown line by line; the test fails if it does, or is late."""
     words = ["python", "-m", "pytest", "-v", "-p", "no:cacheprovider", *arguments]
-    process = guest.spawn("suite", f"exec {shlex.join(words)}")
+    process = guest.spawn("suite", f"exec {shlex.join(words)}", env=env)
     shown, end_s = 0, time.monotonic() + limit_s
     rc = None
     while rc is None and time.monotonic() < end_s:

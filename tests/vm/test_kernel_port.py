@@ -24,8 +24,18 @@ def test_members_are_claimed(lab: Lab, capsys: pytest.CaptureFixture[str]) -> No
     assert "3 passed" in output
 
 
+def test_error_gates(lab, capsys):
+    run_inside(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=600)
+
+
 def test_the_whole_port(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
     run_inside(lab["node1"], capsys, "tests/vm/guest/test_kernel.py", limit_s=1800)
+
+
+@pytest.mark.long
+def test_the_whole_port_without_gates(lab, capsys):
+    suite = "tests/vm/guest/test_kernel.py"
+    run_inside(lab["node1"], capsys, suite, limit_s=1800, env={"ERROR_GATE": "off"})
 
 
 @pytest.mark.long

@@ -19,6 +19,7 @@ AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {} }\n"
 def warnings(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "ROOT", tmp_path)
     monkeypatch.setattr(host, "kernel_version", lambda: (6, 12))
+    monkeypatch.setattr(host, "has_multipath", lambda: True)
     monkeypatch.setattr(build, "_systemd_says", lambda *_: "")
 
     def of(settings, files=(), mode=0o600):
@@ -31,6 +32,15 @@ def warnings(tmp_path, monkeypatch):
         return "\n".join(host.doubts(load_settings(file, required=True), file))
 
     return of
+
+
+def test_whatever_leaves_members_without_error_gates_is_warned_of(warnings, monkeypatch):
+    timeout = "sys/module/dm_multipath/parameters/queue_if_no_path_timeout_secs"
+    assert "error_gate is off" in warnings("error_gate = false")
+    assert "set it to 0" in warnings("", {timeout: "30"})
+    assert warnings("", {timeout: "0"}) == ""
+    monkeypatch.setattr(host, "has_multipath", lambda: False)
+    assert "no dm-multipath" in warnings("")
 
 
 def o2cb(threshold):

@@ -306,6 +306,24 @@ async def test_a_resync_waits_out_an_outage(lab, level):
     assert lab.data_of(member(0).device) == lab.data_of(member(1).device)
 
 
+@pytest.mark.parametrize("chunks", ["clean", "dirty"])
+async def test_write_protection_passes_the_gate(scsi, lab, chunks):
+    """Limit 1 of docs/KERNEL.md. Data writes are still blocked, by md."""
+    lab.disks.others[1] = scsi.path
+    await started(lab, array())
+    if chunks == "dirty":
+        await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+    Path("/sys/module/scsi_debug/parameters/wp").write_text("1")
+    writes = [asyncio.create_task(lab.write(n << 16, DATA)) for n in range(1, 17)]
+    await lab.failure_of(member(1).device)
+    early, _ = await asyncio.wait(writes, timeout=LOOK_S)
+    print(f"figure: write protection, {chunks} chunks: {len(early)} of 16 acknowledged early")
+    await lab.driver.fail(ARRAY, member(1).device)
+    await released(lab, 1)
+    await asyncio.gather(*writes)
+    assert chunks == "clean" or not early
+
+
 async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
     sh("modprobe", "scsi_dh_alua")
     Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("alua")
