@@ -552,9 +552,10 @@ class MdArray:
 
         It writes the members one after the other: a crash may leave them different.
         """
-        if not self.attended or self.torn:
+        if not self.attended:
             return
         keep = self.sync_bits | self.degraded_bits | self.young_bits
+        keep |= self.whole(sum(1 << block for block in self.torn))
         self.young_bits = 0
         for write in self.in_flight + self.held:
             keep |= self.whole(1 << write.block)

@@ -491,14 +491,13 @@ class EmbeddedArray:
 
     async def _prepare_clear(self) -> bool:
         """Before bits are cleared: what they stand for is durable on every member, or they stay."""
-        # A recovery ends the degraded state, but leaves the members of a torn write different.
-        if self._read_only or self.members.degraded or not self.finished_everywhere:
+        if self._read_only or self.members.degraded or self.members.failure_pending:
             return False
         try:
             missed = await self._flush_members()
         except OSError:
             return False
-        return not missed and not self.members.degraded and self.finished_everywhere
+        return not missed and not self.members.degraded and not self.members.failure_pending
 
 
 def _next_multiple(number: int, step: int) -> int:
