@@ -10,7 +10,7 @@ import logging
 import os
 import subprocess
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -426,7 +426,10 @@ class KernelDriver:
     async def _add_gates(self, running: _Running) -> None:
         """To members that an earlier daemon attached without; those left out get another turn."""
         target = running.array
+        end_s = time.monotonic() + self._hold_deadline_ms / 1000
         for member in target.table.ungated:
+            while running.paused and time.monotonic() < end_s:  # a new daemon's first lease
+                await asyncio.sleep(LOOK_S)
             busy = running.sync or target.table.recovering or target.table.in_outage
             if busy or running.paused or target.md.shut or not target.admission.activated:
                 return
@@ -486,16 +489,14 @@ class KernelDriver:
         running.paused = on
         if not on:
             await self._pause_gates(running)
-        holding = asyncio.ensure_future(self._hold_writes(running.array, on))
-        try:
-            if on:
-                await asyncio.wait([holding], timeout=DRAIN_S)
-                await self._pause_gates(running)
-        finally:
-            self._tasks.add(holding)
-            holding.add_done_callback(self._tasks.discard)
+        holding = asyncio.create_task(self._hold_writes(running.array, on))
+        if on:
+            await asyncio.wait([holding], timeout=DRAIN_S)
+            await self._pause_gates(running)
         if holding.done() or not running.array.table.waits_at_gate:
             await holding
+        else:  # it ends when the gates open, and that takes another call
+            self._in_background(running.array, holding)
 
     async def _pause_gates(self, running: _Running) -> None:
         """An array that does not run yet has to read its bitmap first."""
@@ -508,9 +509,7 @@ class KernelDriver:
 
     async def _hold_writes(self, target: KernelArray, on: bool) -> None:
         target.ranges.all_held = on
-        if (
-            not target.admission.why_writes_wait
-        ):  # else all wait anyway, until `activate`, which sees to this
+        if not target.admission.why_writes_wait:  # else all wait anyway; `activate` sees to this
             await self._suspend(target)
 
     async def _suspend(self, target: KernelArray) -> None:
@@ -547,14 +546,16 @@ class KernelDriver:
         """In a task of its own: Linux 6.12 lets it return only when the array is active again."""
         if target.md.read_only or target.ranges.is_as_requested:
             return
+        self._in_background(target, self._suspend(target))
 
-        async def again() -> None:
+    def _in_background(self, target: KernelArray, suspending: Awaitable[None]) -> None:
+        async def logged() -> None:
             try:
-                await self._suspend(target)
+                await suspending
             except DriverError as error:
                 log.error("array %s: cannot suspend all writes: %s", target.md.name, error)
 
-        task = asyncio.create_task(again())
+        task = asyncio.create_task(logged())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

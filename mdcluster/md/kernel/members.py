@@ -89,6 +89,23 @@ class Roles:
             if not self.table.is_quiet:
                 return
             member.set_changing(True)
+            problem = ""
+            while not self._is_replaced(member):  # or writes would go on without it
+                try:
+                    self._attach_again(member)
+                except DriverError as error:
+                    if str(error) != problem:
+                        problem = str(error)
+                        log.error("array %s: writes stay suspended: %s", self.md.name, error)
+                    time.sleep(1)
+            self.admission.answer_while_suspended()
+
+    def _is_replaced(self, old: Attached) -> bool:
+        new = self.table.members.get(old.device)
+        return new is not None and new is not old and new.dir.slot == old.entry.role
+
+    def _attach_again(self, member: Attached) -> None:
+        if self.table.members.get(member.device) is member:
             if member.entry.role >= 0:
                 self.md.set_faulty(member.md_number)
                 member.dir.write("state", "-blocked")
@@ -96,12 +113,9 @@ class Roles:
             self._take_out(member.dir, member.number)
             self.table.remove(member.device)
             self.record.save()
-            # md gives up its claim in a work queue, and the gate needs it.
-            self.md.until(
-                lambda: not _is_claimed(member.path), f"md did not let go of {member.path}"
-            )
-            self.add(member.entry, member.path)
-            self.admission.answer_while_suspended()
+        # md gives up its claim in a work queue, and the gate needs it.
+        self.md.until(lambda: not _is_claimed(member.path), f"md did not let go of {member.path}")
+        self.add(member.entry, member.path)
 
     def remove(self, device: DeviceId) -> None:
         """A faulty member or a spare. md may need a moment to let go of it."""

@@ -5,11 +5,14 @@ import os
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from mdcluster.core.model import MemberState, SyncKind
+from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.failure import GatePolicy
+from mdcluster.md.kernel.gate_device import GateDevice
 from mdcluster.md.kernel.selftest_bench import BLOCK, write
 from mdcluster.members.look import candidates
 from tests.unit.md.port_suite import ARRAY, SIZE_SECTORS, array, member, out_of_use, until
@@ -265,6 +268,23 @@ async def test_a_running_array_gets_its_gates_without_a_resync(lab, level, disks
     assert gated_members() == disks
     assert all(m.in_sync for m in lab.driver.status(ARRAY).members) and not lab.failures()
     assert [lab.data_of(member(n).device).count(DATA) for n in (0, 1)] == [1, 2]
+
+
+async def test_no_write_misses_a_member_that_is_slow_to_get_its_gate(lab, monkeypatch):
+    policy, lab.policy = lab.policy, None
+    lab.driver = lab.new_driver()
+    state = await started(lab, array())
+    async with daemon_down(lab, state):
+        lab.policy = policy
+    await lab.driver.hold(ARRAY, 0, 0)
+    with monkeypatch.context() as broken:
+        broken.setattr(GateDevice, "arm", Mock(side_effect=DriverError("no memory")))
+        activating = asyncio.create_task(lab.driver.activate(ARRAY))
+        await until(lambda: GateDevice.arm.call_count > 1)
+        writing = await waiting(lab.write(0, DATA))
+    await asyncio.gather(activating, writing)
+    assert gated_members() == 2
+    assert all(lab.data_of(member(n).device).startswith(DATA) for n in (0, 1))
 
 
 @LEVELS
