@@ -66,6 +66,8 @@ LOOK_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its lease lets writes finish before it closes the gates."""
 ADD_GATE_MS: Final = 60_000
+FIRST_LEASE_S: Final = 2.0
+"""A new daemon may get its first lease just after it has activated the arrays."""
 STOP_AGAIN_S: Final = 0.5
 STOP_AGAIN_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
@@ -426,10 +428,9 @@ class KernelDriver:
     async def _add_gates(self, running: _Running) -> None:
         """To members that an earlier daemon attached without; those left out get another turn."""
         target = running.array
-        end_s = time.monotonic() + self._hold_deadline_ms / 1000
+        if target.table.ungated and running.paused:
+            await asyncio.sleep(FIRST_LEASE_S)
         for member in target.table.ungated:
-            while running.paused and time.monotonic() < end_s:  # a new daemon's first lease
-                await asyncio.sleep(LOOK_S)
             busy = running.sync or target.table.recovering or target.table.in_outage
             if busy or running.paused or target.md.shut or not target.admission.activated:
                 return

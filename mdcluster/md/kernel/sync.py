@@ -192,18 +192,18 @@ class KernelSync:
         if self._here:
             return self._copy_here(hi, end_sectors)
         planned = self._planned(lo, hi, end_sectors)
-        before = self._moved()
+        before, uncounted = self._moved(), 0
         self._gate_check()
         if hi < self._end:
             self._copy_below(hi)
         elif any(m.entry.replacement for m in self._array.table.recovering):
-            self._to_the_last_piece(lo)
+            uncounted = self._to_the_last_piece(lo)
         else:
             self._to_the_end()
         self._flush()
         self._refuse_if_pending()
         found = self._found()
-        moved = (self._moved() - before) // self._copies()
+        moved = (self._moved() - before) // self._copies() + uncounted
         if not all(m.dir.is_counted for m in self._counted()):
             moved = planned  # md has reached the limit without an error; nothing more can be seen
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
@@ -277,7 +277,8 @@ class KernelSync:
             )
         self._finish()
 
-    def _to_the_last_piece(self, lo: int) -> None:
+    def _to_the_last_piece(self, lo: int) -> int:
+        """Returns the sectors that we copied past the gates, whose counters miss them."""
         array = self._array
         last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
@@ -285,6 +286,7 @@ class KernelSync:
         array.freezer.freeze()
         self._copy_held([array.md.geometry.array_range(max(lo, last), self._end)])
         self._finished = True
+        return self._end - max(lo, last) if any(m.gate for m in self._counted()) else 0
 
     def _to_the_end(self) -> None:
         """The last stretch; md then sees recovered members as in sync."""

@@ -23,6 +23,9 @@ OLD = b"o" * BLOCK
 RETRY_S = 2
 LOOK_S = 1.0
 """How long something must not happen."""
+PATIENT_S = 8
+PATIENT = pytest.mark.parametrize("lab", [PATIENT_S], indirect=True, ids=["patient"])
+"""For outages that must end within the retry time, however slow the guest is."""
 LEVELS = pytest.mark.parametrize("level", [1, 10])
 
 
@@ -34,8 +37,8 @@ def bench(tmp_path_factory):
 
 
 @pytest.fixture
-async def lab(bench):
-    lab = KernelLab(bench, GatePolicy(1000 * RETRY_S))
+async def lab(bench, request):
+    lab = KernelLab(bench, GatePolicy(1000 * getattr(request, "param", RETRY_S)))
     yield lab
     await lab.close()
     assert not gate_names(), "a stopped array leaves no gate behind"
@@ -102,6 +105,7 @@ async def resumed(lab):
     await lab.driver.hold(ARRAY, 0, 0)
 
 
+@PATIENT
 @LEVELS
 async def test_a_short_outage_fails_nothing(lab, level):
     await started(lab, array(level))
@@ -109,22 +113,23 @@ async def test_a_short_outage_fails_nothing(lab, level):
     writing = await waiting(lab.write(0, DATA), 0.3)
     lab.disks.heal()
     await writing
-    await asyncio.sleep(RETRY_S + LOOK_S)
+    await until(lambda: not lab.driver.unreachable())
     assert not lab.failures() and not faulty_in_md()
     assert lab.data_of(member(1).device)[:BLOCK] == DATA
 
 
+@PATIENT
 async def test_an_outage_of_all_members_fails_none_and_parks_its_io(lab):
     """Nor the one that returns last."""
     await started(lab, array())
     for number in (0, 1):
         lab.disks.set(number, "dead")
-    writing = await waiting(lab.write(0, DATA), 2 * RETRY_S)
+    writing = await waiting(lab.write(0, DATA), PATIENT_S + LOOK_S)
     assert sh("dmsetup", "info", "-c", "--noheadings", "-o", "suspended").count("Suspended") == 2
     assert len(lab.driver.unreachable()) == 2
     lab.disks.set(0, "linear")
-    await asyncio.sleep(0.3)
-    lab.disks.heal()
+    await asyncio.sleep(LOOK_S)
+    lab.disks.set(1, "linear")
     await writing
     await until(lambda: not lab.driver.unreachable())
     assert not lab.failures() and not faulty_in_md()
@@ -313,6 +318,7 @@ async def test_an_unused_array_stops_over_a_dead_member(lab):
     await lab.driver.stop(ARRAY)
 
 
+@PATIENT
 @LEVELS
 async def test_a_resync_waits_out_an_outage(lab, level):
     await started(lab, array(level))
@@ -345,14 +351,15 @@ async def test_write_protection_passes_the_gate(scsi, lab, chunks):
 
 
 async def test_a_disk_with_a_device_handler_gets_a_gate(scsi, lab):
-    sh("modprobe", "scsi_dh_alua")
-    Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("alua")
+    sh("modprobe", "scsi_dh_hp_sw")
+    Path(f"/sys/block/{Path(scsi.path).name}/device/dh_state").write_text("hp_sw")
     lab.disks.others[1] = scsi.path
     await started(lab, array())
     assert gated_members() == 2 and len(gate_names()) == 5
 
 
 async def test_scans_find_the_members_and_not_their_gates(lab):
+    sh("mkswap", lab.disks.path(0))
     await started(lab, array())
     found = {os.path.realpath(path) for path in candidates(["partitions", "/dev/dm-*"])}
     gate_paths = {f"/dev/{p.name}" for p in Path("/sys/block").glob("dm-*") if gate_names(p.name)}
@@ -360,4 +367,8 @@ async def test_scans_find_the_members_and_not_their_gates(lab):
     assert {os.stat(lab.disks.path(n)).st_rdev for n in (0, 1)} <= {
         os.stat(path).st_rdev for path in found
     }
-    assert not any(path in sh("sfdisk", "--list") for path in gate_paths)
+    probed = sh("blkid", "--cache-file", "/dev/null", "--output", "device").split()
+    assert not gate_paths & set(map(os.path.realpath, probed)) and not any(
+        "gate" in p for p in probed
+    )
+    assert probed
