@@ -1,0 +1,161 @@
+"""With error gates, md acknowledges no write before a member's failure is committed.
+
+The daemon is stopped (SIGSTOP) before the member breaks, so nothing can be committed. A write that
+completes meanwhile and is missing on that member was acknowledged early, and so was a flush. The
+same faults without gates are the controls.
+"""
+
+import signal
+import time
+
+import pytest
+
+from tests.vm.cluster import gates
+from tests.vm.cluster.gate_rig import CHUNK_BLOCKS, GateRig
+from tests.vm.conftest import MD_STATE
+from tests.vm.lab import Disk
+
+LAB = {"nodes": 1, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 5))}
+WATCH_S = 2.0
+"""How long held I/O is watched. Without gates, early acknowledgements follow an error at once."""
+
+# Blocks of the member. Failing writes do not touch, or md would merge their bad extents.
+WRITTEN = range(0, 64, 8)
+MANY = range(64, 1264, 2)
+IN_FLIGHT = range(1280, 1296, 2)
+LATE = range(1312, 1328, 2)
+CLEAN = [range(first, first + 16 * CHUNK_BLOCKS, CHUNK_BLOCKS) for first in (1536, 2048)]
+"""A block in each of 16 bitmap chunks that no other test writes to."""
+
+
+def bitmap_write_fails(rig, blocks=CLEAN[0]):
+    """md fails the member at once, and completes the writes that waited for their bits."""
+    rig.fault.arm((0, {"write": "first"}), (rig.sector(0), {}))
+    batch = rig.submit("write", blocks)
+    rig.cluster.until(batch.has_entered_the_kernel, "the writes are submitted")
+    rig.cluster.until(lambda: rig.fault.in_flight()[1] > 0, "the bitmap write hangs")
+    rig.fault.fail("first")
+
+
+def flush_fails(rig):
+    """md ignores the result of a flush."""
+    rig.fault.arm((0, {"flush": "first"}))
+    rig.fault.fail("first")
+    rig.flush()
+
+
+def read_fails_under_writes(rig):
+    """md fails the member for the read. raid1 before Linux 6.8 then completes the writes that were
+    in flight; raid10 completes those that arrived while it handled the error."""
+    rig.fault.arm((0, {}), (rig.sector(0), {"read": "first", "write": "second"}))
+    rig.submit("read", WRITTEN)
+    rig.cluster.until(lambda: rig.fault.in_flight()[0] > 0, "a read hangs")
+    rig.submit("write", IN_FLIGHT)
+    rig.cluster.until(lambda: rig.fault.in_flight()[1] >= len(IN_FLIGHT), "the writes hang")
+    rig.fault.fail("first")
+    rig.cluster.until(lambda: rig.fault.in_flight()[0] == 0, "the read has failed")
+    rig.cluster.until(rig.submit("write", LATE).has_entered_the_kernel, "more writes arrive")
+    rig.fault.fail("second")
+
+
+def many_writes_fail(rig):
+    """md fails the member at its 513th bad extent, and completes the writes that fail later."""
+    first, second = rig.sector(0), rig.sector(IN_FLIGHT[0])
+    rig.fault.arm((0, {}), (first, {"write": "first"}), (second, {"write": "second"}))
+    blocks = [*MANY, *IN_FLIGHT]
+    rig.submit("write", blocks)
+    rig.cluster.until(lambda: rig.fault.in_flight()[1] >= len(blocks), "the writes hang")
+    rig.fault.fail("first")
+    if not rig.gated:
+        rig.cluster.until(rig.md_failed_a_member, "md's list of bad blocks is full")
+    rig.fault.fail("second")
+
+
+FAULTS = {
+    "bitmap": bitmap_write_fails,
+    "flush": flush_fails,
+    "read": read_fails_under_writes,
+    "600-writes": many_writes_fail,
+}
+CASES = [pytest.param(lvl, name, id=f"raid{lvl}-{name}") for lvl in (1, 10) for name in FAULTS]
+
+
+@pytest.fixture(scope="module")
+def shared_rig(booted_lab):
+    return GateRig(booted_lab)
+
+
+@pytest.fixture
+def rig(shared_rig, lab):
+    yield shared_rig
+    print(shared_rig.cluster.logs(60))
+    print(shared_rig.guest.run(f"dmsetup status --noflush; {MD_STATE}", check=False).out)
+
+
+def stop_the_daemon(rig, *, gated, level):
+    rig.begin(gated, level)
+    rig.wait(rig.submit("write", WRITTEN))
+    rig.cluster.freeze(rig.guest.name)
+
+
+def continue_the_daemon(rig):
+    rig.cluster.daemons[rig.guest.name].signal(signal.SIGCONT)
+
+
+def assert_held(rig):
+    time.sleep(WATCH_S)
+    assert rig.early() == 0
+    assert not rig.md_saw_an_error()
+    assert not all(batch.is_done() for batch in rig.batches)
+
+
+def until_closed(rig):
+    rig.cluster.until(lambda: rig.early() or gates.is_closed(rig.guest, rig.member), "it closes")
+
+
+@pytest.mark.parametrize(("level", "fault"), CASES)
+def test_nothing_is_acknowledged_early(rig, level, fault):
+    stop_the_daemon(rig, gated=True, level=level)
+    FAULTS[fault](rig)
+    until_closed(rig)
+    assert_held(rig)
+    continue_the_daemon(rig)
+    rig.finish()
+
+
+def test_the_daemon_is_killed_while_it_retries_the_member(rig):
+    stop_the_daemon(rig, gated=True, level=10)
+    many_writes_fail(rig)
+    until_closed(rig)
+    daemon = rig.cluster.daemons[rig.guest.name]
+    rig.guest.run(f"kill -CONT {daemon.pid}; sleep 2; kill -KILL {daemon.pid}")  # < path_retry_ms
+    daemon.wait()
+    assert_held(rig)
+    rig.cluster.start()
+    rig.finish()
+
+
+def test_the_daemon_is_killed_before_it_sees_the_error(rig):
+    stop_the_daemon(rig, gated=True, level=10)
+    bitmap_write_fails(rig, CLEAN[1])
+    until_closed(rig)
+    rig.cluster.kill(rig.guest.name)
+    assert_held(rig)
+    rig.cluster.start()
+    rig.finish()
+
+
+@pytest.mark.parametrize(("level", "fault"), CASES)
+def test_control_without_gates(rig, kernel, level, fault):
+    stop_the_daemon(rig, gated=False, level=level)
+    FAULTS[fault](rig)
+    if (level, fault) == (1, "read") and kernel != "6.1":
+        # raid1 now waits for all writes before it fails the member, and then blocks new ones.
+        rig.cluster.until(rig.md_failed_a_member, "md fails the member")
+        time.sleep(WATCH_S)
+        assert rig.early() == 0
+    else:
+        rig.cluster.until(rig.early, "an early acknowledgement", limit_s=30)
+        print(f"acknowledged early: {rig.early()}")
+    continue_the_daemon(rig)
+    rig.finish()
