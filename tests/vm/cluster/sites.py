@@ -1,0 +1,103 @@
+"""Two sites. Each is one guest that holds a host and an iSCSI box, so that the network between
+the guests is the link between the sites. The quorum disk is reachable from both."""
+
+from mdcluster.witness.initialize import initialize
+from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.iscsi import CONFIG, IQN
+
+DISK_AT = {"node1": "d1", "node2": "d2"}
+ATTACH = {name: (f"{disk}:box", "quorum") for name, disk in DISK_AT.items()}
+"""A box's own disk is /dev/mapper/box. Hosts reach the members only by iSCSI."""
+EXPORT = f"""
+modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod iscsi_tcp sd_mod raid1
+mount -t configfs none /sys/kernel/config
+store={CONFIG}/core/iblock_0/$0
+group={CONFIG}/iscsi/{IQN}:$0/tpgt_1
+mkdir -p /run/lock/iscsi $store $group/lun/lun_0 $group/np/0.0.0.0:3260
+echo udev_path=/dev/mapper/box >$store/control
+echo 1 >$store/enable
+echo $0 >$store/wwn/vpd_unit_serial
+ln -s $store $group/lun/lun_0/disk
+echo 0 >$group/attrib/authentication
+echo 0 >$group/attrib/demo_mode_write_protect
+echo 1 >$group/attrib/generate_node_acls
+echo 1 >$group/enable
+"""
+LOG_IN = f"""
+iscsiadm -m node -o new -T {IQN}:$0 -p $1
+until iscsiadm -m node -T {IQN}:$0 --login; do sleep 0.5; done
+session=$(dirname $(grep -l :$0 /sys/class/iscsi_session/*/targetname))
+until name=$(ls $session/device/target*/*/block) && test -b /dev/$name; do sleep 0.3; done
+ln -s /dev/$name /dev/mapper/$0
+"""
+# Requests to a silent box fail after 4 to 6 s, as docs/MULTIPATH.md recommends.
+ISCSID_CONF = """\
+node.conn[0].timeo.noop_out_interval = 2
+node.conn[0].timeo.noop_out_timeout = 2
+node.conn[0].timeo.login_timeout = 5
+node.session.timeo.replacement_timeout = 2
+node.session.reopen_max = 0
+"""
+# One script, so that the outage is not lengthened by round trips to the guest.
+OUTAGE = """
+table=$(dmsetup table box)
+dmsetup load box --table "0 $1 error"
+dmsetup resume --noflush --nolockfs box
+sleep $0 &
+dmsetup load box --table "$table"
+wait
+dmsetup resume --noflush --nolockfs box
+"""
+
+
+class Sites(VmCluster):
+    def __init__(self, lab):
+        quorum = '[quorum]\ndisk = "/dev/mapper/quorum"\n'
+        super().__init__(lab, quorum, driver='members = ["/dev/mapper/d?"]\n')
+
+    def start_all(self):
+        initialize(str(self.image("quorum")))
+        self.lab.each(self._export)
+        self.lab.each(self._log_in)
+        writer = super().start_all()
+        self.until_all_vote()
+        return writer
+
+    def until_all_vote(self):
+        self.until(
+            lambda: all(self.status(name).quorum.alive == 3 for name in DISK_AT), "three votes"
+        )
+
+    def come_back(self, *names):
+        for name in names:
+            self.lab[name].boot()
+            self._export(self.lab[name])
+            self._log_in(self.lab[name])
+        self.start(*names)
+
+    def _export(self, guest):
+        guest.run(["sh", "-ec", EXPORT, DISK_AT[guest.name]], timeout_s=LIMIT_S)
+
+    def _log_in(self, guest):
+        guest.write_text("/etc/iscsi/iscsid.conf", ISCSID_CONF)
+        guest.write_text("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={IQN}:{guest.name}\n")
+        guest.spawn("iscsid", "exec iscsid --foreground")
+        for name, disk in DISK_AT.items():
+            guest.run(["sh", "-ec", LOG_IN, disk, self.lab[name].address], timeout_s=LIMIT_S)
+
+    def reaches(self, host, site):
+        """False once the host has given up its session with that site's box, and fails I/O."""
+        return self._scsi_attribute(host, site, "state") == "running"
+
+    def errors(self, host, site):
+        """The number of the host's commands to that site's box that have failed."""
+        return int(self._scsi_attribute(host, site, "ioerr_cnt"), 16)
+
+    def _scsi_attribute(self, host, site, attribute):
+        number = f"$(stat -L -c %Hr:%Lr /dev/mapper/{DISK_AT[site]})"
+        return self.lab[host].run(f"cat /sys/dev/block/{number}/device/{attribute}").out.strip()
+
+    def outage(self, guest, seconds):
+        """The box in this guest answers every request with an error for so long."""
+        sectors = guest.disks[DISK_AT[guest.name]].sectors
+        guest.run(["sh", "-ec", OUTAGE, str(seconds), str(sectors)], timeout_s=seconds + LIMIT_S)
