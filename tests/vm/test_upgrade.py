@@ -1,4 +1,4 @@
-"""A rolling upgrade from the previous release under a mounted kernel array."""
+"""Rolling upgrades from earlier releases under a mounted kernel array."""
 
 import shlex
 
@@ -8,7 +8,8 @@ from mdcluster.control.verbs import NodeArgs, Verb
 from mdcluster.core.features import LEVEL
 from tests import released
 from tests.blocks import spread
-from tests.cluster.images import fill_with_noise
+from tests.cluster.images import assert_identical, fill_with_noise
+from tests.vm.cluster import gates
 from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.cluster.load import Load
 from tests.vm.lab import Disk, Mood
@@ -98,4 +99,54 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
     first.run("touch /run/enough")
     assert files.wait(LIMIT_S) == 0
     first.run(VERIFY, timeout_s=LIMIT_S)
+    assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
+
+
+@pytest.mark.kernel("6.12")
+def test_running_arrays_get_error_gates_without_a_resync(lab):
+    """From the last release without gates: a mounted raid1, and a raid10 that all nodes write."""
+    if any(lab.image(disk.name).stat().st_blocks for disk in LAB["disks"]):
+        lab.reset()  # another test has used it
+    arrays = {"files": ("d3", "d4"), "data": ("d1", "d2")}
+    cluster, first = VmCluster(lab, ""), lab["node1"]
+    lab.fence.mood = Mood.FAILS
+    for guest in lab.guests:
+        old = released.install(guest.machine.folder / "ungated", "227e223")
+        cluster.command = [*old, "-m", "mdcluster.daemon.main"]
+        cluster.configure(guest, timing=TIMING)
+        cluster.start(guest.name)
+    cluster.create("files", *arrays["files"], options="--assume-clean")
+    cluster.create("data", *arrays["data"], level=10, options="--assume-clean --chunk=64")
+    assert not any(lab.each(gates.existing))
+    first.run("mke2fs -qt ext4 /dev/md/files && mount /dev/md/files /mnt", timeout_s=LIMIT_S)
+    files = first.spawn("files", ["sh", "-c", FILES])
+    blocks = spread(150, cluster.detail().array_sectors // 8, 3, seed=1)
+
+    def all_gated():
+        return all(gates.is_gated(g, arrays[array], array) for g in lab.guests for array in arrays)
+
+    cluster.command = ["mdclusterd"]
+    with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
+        load.progress()
+        for guest in lab.guests:
+            assert cluster.stop(guest.name) == 0
+            cluster.start(guest.name)
+            cluster.writer()
+            for array in arrays:
+                cluster.until_running(array, *cluster.daemons)
+            load.progress()
+        cluster.until(all_gated, "every member has a gate on every node")
+        load.progress()
+    first.run("touch /run/enough")
+    assert files.wait(LIMIT_S) == 0
+    first.run(VERIFY, timeout_s=LIMIT_S)
+    first.run("umount /mnt")
+
+    assert load.verify([cluster.image(disk) for disk in arrays["data"]])
+    assert_identical(cluster.image(disk) for disk in arrays["files"])
+    for array, disks in arrays.items():
+        assert cluster.members(array) == dict.fromkeys(disks, "in_sync")
+        assert cluster.detail(array).sync is None
+    for event in ("sync_started", "member_failed"):
+        assert [line for name in cluster.daemons for line in cluster.events(name, event)] == []
     assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
