@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.bench.figures import Figure
-from tests.vm.bench import chunks, compare, idle, machine, resync, takeover
+from tests.vm.bench import chunks, compare, gate, idle, machine, resync, takeover
 from tests.vm.bench.__main__ import FAMILIES, chosen, compared
 from tests.vm.bench.clocks import Sample, clock_of
 from tests.vm.bench.rounds import (
@@ -111,6 +111,13 @@ def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:
 def test_ratios_to_a_peer_have_aims(key, peer, ours, verdict):
     table = compare.table([{f"mdcluster/{key}": ours, f"{peer}/{key}": 100.0}])
     assert verdicts(table) == {f"against {peer}": (ours / 100, verdict)}
+
+
+def test_gates_are_held_against_the_same_round_without_them():
+    one = {f"{gate.WITHOUT}/{job}": 100.0 for job in gate.JOBS}
+    one |= {f"{gate.WITH}/{job}": iops for job, iops in zip(gate.JOBS, (99, 95, 90), strict=True)}
+    found = [(line.value, line.verdict) for line in gate.table([one]) if line.verdict]
+    assert found == [(0.99, "met"), (0.95, "met"), (0.9, "MISSED")]
 
 
 def test_without_peers_there_is_no_ratio():

@@ -16,7 +16,7 @@ from types import FrameType
 
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
-from tests.vm.bench import chunks, compare, idle, machine, takeover
+from tests.vm.bench import chunks, compare, gate, idle, machine, takeover
 from tests.vm.bench.cluster import Run
 from tests.vm.bench.rounds import Document, Round, joined, parse
 from tests.vm.bench.stacks import CLUSTERED, PLAIN
@@ -38,6 +38,7 @@ class Family:
 
 FAMILIES = {
     "compare": Family(compare.measure, compare.table),
+    "gate": Family(gate.measure, gate.table),
     "machine": Family(machine.measure, machine.table),
     **{
         f"takeover-{key}": Family(partial(takeover.measure, how), partial(takeover.table, how))

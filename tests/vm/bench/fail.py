@@ -46,7 +46,11 @@ def _sample(stack: Stack) -> dict[str, float]:
 
 
 def _watch(guest: Guest) -> Watcher:
-    (state,) = guest.run(f"ls {SYSFS}/dev-$(basename $(readlink -f {FAILED}))/state").lines
+    """md's member is the disk itself or, with mdcluster, the error gate that holds the disk."""
+    disk = guest.run(f"basename $(readlink -f {FAILED})").out.strip()
+    names = [disk, *guest.run(f"ls /sys/block/{disk}/holders").lines]
+    states = " ".join(f"{SYSFS}/dev-{name}/state" for name in names)
+    (state,) = guest.run(f"ls {states}", check=False).lines
     return Watcher(guest, state, "faulty")
 
 

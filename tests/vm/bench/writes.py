@@ -8,7 +8,7 @@ from tests.bench.figures import Figure
 from tests.vm.bench.cluster import PROGRAM_S
 from tests.vm.bench.rounds import Round
 from tests.vm.bench.sides import Sides
-from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, SYSFS, Stack
+from tests.vm.bench.stacks import CLUSTERED, DEVICE, DISKS, PLAIN, Stack
 from tests.vm.lab import Guest
 
 ARRAY_MIB = 100 << 10
@@ -25,7 +25,7 @@ FIO = (
 )
 
 
-def _fio(guest: Guest, options: str) -> list[dict[str, Any]]:
+def run_fio(guest: Guest, options: str) -> list[dict[str, Any]]:
     report = json.loads(guest.run(f"{FIO} {options}", timeout_s=PROGRAM_S).out)
     return [job["write"] for job in report["jobs"]]
 
@@ -35,7 +35,7 @@ def measure_iops(stack: Stack) -> dict[str, float]:
     stack.create(ARRAY_MIB, clean=True)
     stack.wait_running()
     jobs = " ".join(f"--name=depth{depth} --iodepth={depth} --stonewall" for depth in DEPTHS)
-    results = _fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=4 {jobs}")
+    results = run_fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=4 {jobs}")
     stack.destroy()
     return {f"depth{depth}_iops": job["iops"] for depth, job in zip(DEPTHS, results, strict=True)}
 
@@ -56,7 +56,7 @@ def measure_stall(stack: Stack) -> dict[str, float]:
         stack.create(size_mib, clean=False, speed_kib=speed * 10**6 // 1024)
         stack.wait_running()
         began_s, began_mb = _read_mb(first)
-        (job,) = _fio(follower, "--runtime=7 --name=stall")
+        (job,) = run_fio(follower, "--runtime=7 --name=stall")
         ended_s, ended_mb = _read_mb(first)
         stack.destroy()
         found |= {
@@ -69,7 +69,8 @@ def measure_stall(stack: Stack) -> dict[str, float]:
 
 def _read_mb(guest: Guest) -> tuple[float, float]:
     """The guest's uptime, and how much it has read from the members."""
-    uptime, *stats = guest.run(f"cat /proc/uptime {SYSFS}/dev-*/block/stat").lines
+    files = f"$(stat -L -c /sys/dev/block/%Hr:%Lr/stat {DISKS})"
+    uptime, *stats = guest.run(f"cat /proc/uptime {files}").lines
     return float(uptime.split()[0]), sum(int(line.split()[2]) for line in stats) * 512 / 1e6
 
 
