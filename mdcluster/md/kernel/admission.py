@@ -40,22 +40,29 @@ class Admission:
         with self.answering:
             if self.md.read_only or self.table.held_by_failure():
                 return
-            forgotten, self.activated, self.table.just_failed = self.table.just_failed, True, ()
-            if forgotten:
-                self.record.save()
-            for member in self.table.members.values():
-                member.rescued.clear()
-            if not self.md.shut:
-                self.md.dir.write("array_state", "active")
+            self.activated = True
+            # A write at a gate may be one that only a failed mirror has; the responder goes on.
+            if not (self.table.just_failed and self.table.in_outage):
+                self._admit()
         for name, step in list(self._postponed.items()):
             self.run_or_postpone(name, step)
+
+    def _admit(self) -> None:
+        """From now on the members that have just failed are out of date."""
+        if self.table.just_failed:
+            self.table.just_failed = ()
+            self.record.save()
+        for member in self.table.members.values():
+            member.rescued.clear()
+        if not self.md.shut:
+            self.md.dir.write("array_state", "active")
 
     def answer_write_pending(self) -> None:
         """The same for a write-pending that came by itself: if it was activated before."""
         with self.answering:
             waits = self.activated and not self.md.shut and self.md.write_pending
             if waits and not self.table.held_by_failure():
-                self.md.dir.write("array_state", "active")
+                self._admit()
 
     def answer_while_suspended(self) -> None:
         """While all writes are held outside of md, and none is within: this lets none go."""

@@ -663,10 +663,11 @@ class KernelDriver:
         running = self._of(array)
         target, sync = running.array, running.sync
         lo, hi = target.md.suspended_sectors
+        members = target.table.members.values()
         return ArrayStatus(
             array=array,
             members=target.table.member_statuses(),
-            write_pending=target.md.write_pending,
+            write_pending=target.md.write_pending or any(m.held_at_gate for m in members),
             thread_idle=target.md.thread_idle,
             writes_in_flight=target.table.writes_in_flight,
             suspend_lo_sectors=lo,

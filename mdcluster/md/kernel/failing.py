@@ -160,9 +160,11 @@ class Failures:
     def _release_early(self, member: Attached) -> None:
         """A step ahead of `unblock` waits for I/O that the gate holds."""
         with self.admission.releasing:
+            if not self.table.is_last_good(member):
+                self.table.mark_failed(member)
+                self.record.save()
             self._release_gate(member)
             if "faulty" in member.dir.flags:
-                self.table.mark_failed(member)
                 member.dir.write("state", "-write_error")
                 member.dir.write("state", "-blocked")
 

@@ -12,7 +12,7 @@ from typing import Final
 SLOW_PROBE_MS: Final = 2000
 """A probe that takes longer than this and than the retry time shows an outage, even if it works."""
 PASSING_MS: Final = 30_000
-"""For this long after one error of the last copy, the next ones pass without a new proposal: md
+"""For this long after one error of the last copy, the next ones pass without a retry time: md
 retries a failed request sector by sector."""
 
 
@@ -116,7 +116,7 @@ class MemberFailure:
     outage_ms: int = 0  # when the retry time began to run
     retried: bool = False  # in this outage
     reported: bool = False  # the cluster is deciding on its failure
-    kept_until_ms: int = 0  # the cluster has said that it is the last copy
+    passing_until_ms: int = 0
     leaving: bool = False  # this node is leaving the array, and proposes nothing
     paused: bool = False  # this node has no I/O lease
 
@@ -145,48 +145,40 @@ class MemberFailure:
     def after_probe(
         self, now_ms: int, own: Reachability, *, is_last: bool, gone: bool = False
     ) -> Event | None:
-        """What follows from the member's latest probe. gone: the host has lost the device."""
+        """What follows from the member's latest probe. is_last: md has no other copy of some of its
+        data. gone: the host has lost the device, so waiting cannot help."""
         if self.paused or (own.last_ms <= self.entered_ms and not gone):
             return None
-        kept = is_last and self.phase is Phase.OUTAGE and now_ms < self.kept_until_ms
-        if own.lasted(0) and not gone:
-            if kept:
-                self.kept_until_ms = now_ms + PASSING_MS
-            return Event.PASS_ERRORS if kept else Event.PROBE_ANSWERED
-        return Event.GIVE_UP if kept and (gone or not self.policy.queue) else None
+        retry_ms, answers = self.policy.retry_ms, own.lasted(0) and not gone
+        is_over = now_ms >= self.outage_ms + retry_ms
+        if self.phase is Phase.OUTAGE and is_last:
+            # A disk that answers, and still refuses some request, has no outage to wait out.
+            refuses = is_over and self.retried and own.lasted(retry_ms)
+            if answers and (refuses or now_ms < self.passing_until_ms):
+                self.passing_until_ms = now_ms + PASSING_MS
+                return Event.PASS_ERRORS
+            if is_over and not answers and (gone or not self.policy.queue):
+                return Event.GIVE_UP
+        return Event.PROBE_ANSWERED if answers else None
 
     def is_due(
-        self,
-        now_ms: int,
-        own: Reachability,
-        mirrors: Sequence[Sequence[Reachability]],
-        *,
-        gone: bool = False,
+        self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
     ) -> bool:
         """Whether to propose the failure now. mirrors: for each part of the member's data, the
         other members that have it.
 
-        The mirrors must have answered for the whole retry time. Otherwise an outage of all storage
-        would fail whichever member returns last.
+        They must have answered for the whole retry time. Otherwise an outage of all storage would
+        fail whichever member returns last.
         """
         retry_ms = self.policy.retry_ms
         if self.phase is not Phase.OUTAGE or self.reported or now_ms < self.outage_ms + retry_ms:
             return False
-        if self.leaving or (own.lasted(0) and not self.retried):
+        if self.leaving or not all(mirrors) or (own.lasted(0) and not self.retried):
             return False
-        if now_ms < self.kept_until_ms and not all(mirrors) and (gone or own.lasted(0)):
-            return False
-        if self.passes_errors(own, gone=gone):
-            return True
-        return all(any(one.lasted(retry_ms) for one in group) for group in mirrors)
+        answered = all(any(one.lasted(retry_ms) for one in group) for group in mirrors)
+        return answered or not self.policy.queue
 
-    def passes_errors(self, own: Reachability, *, gone: bool = False) -> bool:
-        """Whether applications get errors if this is the last copy. A disk that answers and still
-        refuses some request has no outage to wait out."""
-        return gone or not self.policy.queue or (self.retried and own.lasted(self.policy.retry_ms))
-
-    def refused(self, now_ms: int, own: Reachability, *, gone: bool = False) -> None:
-        """The cluster keeps the member, because it is the last copy."""
-        if self.reported and self.passes_errors(own, gone=gone):
-            self.kept_until_ms = now_ms + PASSING_MS
-        self.reported, self.outage_ms = False, now_ms
+    def refused(self, now_ms: int) -> None:
+        """The cluster keeps the member: it has become the last copy since it was reported."""
+        if self.reported:
+            self.reported, self.outage_ms = False, now_ms

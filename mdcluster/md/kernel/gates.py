@@ -99,15 +99,15 @@ class _Probe:
 
 
 class Gate:
-    """One member's gate. Its owner sets `mirrors`, and `on_due`, called for each report."""
+    """One member's gate. Its owner sets `mirrors`, `is_last`, and `on_due` for each report."""
 
     def __init__(self, disk: Disk, device: GateDevice, policy: GatePolicy, at: Position) -> None:
         self.disk, self.device = disk, device
         self.failure = MemberFailure(policy, INHERITED_AS[at])
         self.mirrors: Mirrors = lambda: [[]]
+        self.is_last: Callable[[], bool] = lambda: False
         self.on_due: Callable[[], None] = lambda: None
         self.reports = 0
-        self.waits_if_last = False  # as of the latest report
         self._at = at
         self._parked = False
         self._own = _Probe(disk, policy.retry_ms)
@@ -146,7 +146,7 @@ class Gate:
         self.trip()
 
     def trip(self) -> None:
-        if self.phase is Phase.IN_USE and _now_ms() >= self.failure.kept_until_ms:
+        if self.phase is Phase.IN_USE and _now_ms() >= self.failure.passing_until_ms:
             log.warning("%s: I/O failed; it is held and retried", self.disk.path)
         self.handle(Event.PATH_ERROR)
 
@@ -204,8 +204,7 @@ class Gate:
     def refused(self) -> None:
         """The cluster keeps the member, because it has the last copy."""
         with self._lock:
-            self.failure.refused(_now_ms(), self._own.seen, gone=self.device.member_is_gone)
-        self.tend()
+            self.failure.refused(_now_ms())
 
     def _move(self) -> None:
         """Bring the devices to the position that the state machine wants."""
@@ -281,7 +280,7 @@ class Gate:
 
     def _probed(self) -> None:
         """Retries keep their pace, but errors that are to pass do so at once."""
-        passes = _now_ms() < self.failure.kept_until_ms and not all(self.mirrors())
+        passes = _now_ms() < self.failure.passing_until_ms and self.is_last()
         if passes and self._own.seen.lasted(0) and not self.failure.paused:
             self._wake.set()
 
@@ -295,8 +294,7 @@ class Gate:
         if self.phase in (Phase.OUTAGE, Phase.FAILING):
             own, gone = self._own.poll(), self.device.member_is_gone
             self._report_if_due(own, mirrors)
-            is_last = not all(self.mirrors())
-            event = self.failure.after_probe(_now_ms(), own, is_last=is_last, gone=gone)
+            event = self.failure.after_probe(_now_ms(), own, is_last=self.is_last(), gone=gone)
             if event is Event.GIVE_UP:
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
             if event is not None:
@@ -309,15 +307,14 @@ class Gate:
                 self.handle(Event.RETRY_SUCCEEDED)
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
-        retry_ms, gone = self.failure.policy.retry_ms, self.device.member_is_gone
+        retry_ms = self.failure.policy.retry_ms
         mirrors = [
             [probes.setdefault(disk, _Probe(disk, retry_ms)).poll() for disk in group]
             for group in self.mirrors()
         ]
         with self._lock:
-            if not self.failure.is_due(_now_ms(), own, mirrors, gone=gone):
+            if not self.failure.is_due(_now_ms(), own, mirrors):
                 return
-            self.waits_if_last = not self.failure.passes_errors(own, gone=gone)
             self.reports += 1
             self.failure.reported = True
         self.on_due()

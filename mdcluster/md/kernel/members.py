@@ -55,6 +55,7 @@ class Roles:
         place = self.md.member_dir(number)
         if place.path.exists():  # without our udev rule, stock `mdadm -I` adds what looks like ours
             self._take_out(place, number)
+            self._until_unclaimed(path)
         if self.bitmap.slot is not None:
             self.bitmap.slot.lay_out(path)
         member = Attached(entry, path, number, place, good=entry.state is MemberState.IN_SYNC)
@@ -114,9 +115,13 @@ class Roles:
             self._take_out(member.dir, member.number)
             self.table.remove(member.device)
             self.record.save()
-        # md gives up its claim in a work queue, and the gate needs it.
-        self.md.until(lambda: not _is_claimed(member.path), f"md did not let go of {member.path}")
+        self._until_unclaimed(member.path)
         self.add(member.entry, member.path)
+
+    def _until_unclaimed(self, path: str) -> None:
+        """md gives up its claim on a removed device in a work queue, and a gate needs it."""
+        if self.table.wants_gates:
+            self.md.until(lambda: not _is_claimed(path), f"md did not let go of {path}")
 
     def remove(self, device: DeviceId) -> None:
         """A faulty member or a spare. md may need a moment to let go of it."""

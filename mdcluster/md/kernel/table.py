@@ -59,7 +59,9 @@ class MemberTable:
     @property
     def writes_in_flight(self) -> int:
         """On members that are not faulty."""
-        members = (m for m in self.members.values() if not (m.failed and m.gate))
+        members = (
+            m for m in self.members.values() if not (m.gate and (m.failed or m.held_at_gate))
+        )
         return sum(m.dir.writes_in_flight for m in members if "faulty" not in m.dir.flags)
 
     @property
@@ -133,6 +135,7 @@ class MemberTable:
         member.dir.count_accesses()
         if member.gate is not None:
             member.gate.mirrors = partial(self._mirrors, member)
+            member.gate.is_last = partial(self._is_alone_in_md, member)
             member.gate.on_due = lambda: self.failure_due()  # noqa: PLW0108 - it is set later
         self.members = {**self.members, member.device: member}
 
@@ -140,6 +143,13 @@ class MemberTable:
         good = [m for m in self.members.values() if m is not member and m.good and not m.failed]
         groups = (group for group in self.md.geometry.groups if member.entry.role in group)
         return [[m.disk for m in good if m.entry.role in group] for group in groups]
+
+    def _is_alone_in_md(self, member: Attached) -> bool:
+        """A mirror that is failed but not yet released still counts: md would drop this one."""
+        others = (m for m in self.members.values() if m is not member and m.good)
+        roles = {m.entry.role for m in others if "faulty" not in m.dir.flags}
+        groups = (group for group in self.geometry.groups if member.entry.role in group)
+        return member.good and any(group.isdisjoint(roles) for group in groups)
 
     def remove(self, device: DeviceId) -> None:
         """md has let go of it."""

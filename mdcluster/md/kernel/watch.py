@@ -134,7 +134,7 @@ class Watch:
             return "the kernel has set it faulty", Doubt.MISSED
         if member.gate and member.gate.failure.reported:
             text = f"its I/O has failed for {member.gate.failure.policy.retry_ms / 1000:g} s"
-            return text, Doubt.UNREACHABLE if member.gate.waits_if_last else Doubt.NONE
+            return text, Doubt.UNREACHABLE if member.gate.failure.policy.queue else Doubt.NONE
         if status.blocked or status.unacknowledged_errors:
             return "a write failed and is blocked", Doubt.NONE
         if gone:  # md learns of it by the next access, and a spare has none

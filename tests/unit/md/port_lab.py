@@ -23,6 +23,7 @@ class PortLab(Generic[D]):
     """A driver over members that are files in the end; also the listener of its events."""
 
     driver: D
+    gated = False
 
     def __init__(self) -> None:
         self.gate_open = True

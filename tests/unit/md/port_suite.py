@@ -67,6 +67,9 @@ class Lab(Protocol):
     def failures(self) -> list[DeviceId]:
         """Everything reported so far, in order."""
 
+    gated: bool
+    """Whether I/O waits at an error gate: reads of that member too, and until `unblock` only."""
+
     @property
     def holds_wait_for_failures(self) -> bool:
         """Whether a hold over a failed write returns only once that is released."""
@@ -207,13 +210,14 @@ class PortSuite:
         status = lab.driver.status(ARRAY)
         assert status.write_pending and not status.clean
         assert [m.device for m in status.members if m.blocked] == [device(1)]
-        assert await lab.read(8 * BLOCK, BLOCK) == bytes(BLOCK)
-        lab.heal(device(1))
+        assert lab.gated or await lab.read(8 * BLOCK, BLOCK) == bytes(BLOCK)
         await lab.driver.fail(ARRAY, device(1))
-        assert await lab.read(0, BLOCK) == b"b" * BLOCK
-        await lab.driver.unblock(ARRAY, device(1))
+        lab.heal(device(1))
         assert await lab.read(0, BLOCK) == b"b" * BLOCK
         assert not held.done() and not late.done()
+        await lab.driver.unblock(ARRAY, device(1))
+        assert await lab.read(0, BLOCK) == b"b" * BLOCK
+        assert lab.gated or not (held.done() or late.done())
         await lab.driver.activate(ARRAY)
         await asyncio.wait_for(asyncio.gather(held, late), PATIENCE_S)
         assert lab.driver.status(ARRAY).clean
@@ -246,7 +250,10 @@ class PortSuite:
         await lab.driver.fail(ARRAY, device(0))
         assert list(lab.driver.in_use) == [device(1)]
         write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
-        assert await lab.read(0, BLOCK) == bytes(BLOCK)
+        if lab.gated:
+            await asyncio.wait([write], timeout=0.5)
+        else:
+            assert await lab.read(0, BLOCK) == bytes(BLOCK)
         assert not write.done()
         await lab.driver.unblock(ARRAY, device(0))
         await lab.driver.activate(ARRAY)
@@ -299,6 +306,12 @@ class PortSuite:
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)
         lab.break_reads(device(0))
+        if lab.gated:
+            read = asyncio.create_task(lab.read(0, BLOCK))
+            await lab.failure_of(device(0))
+            await lab.driver.fail(ARRAY, device(0))
+            await lab.driver.unblock(ARRAY, device(0))
+            assert await read == b"a" * BLOCK
         for _ in range(4):
             assert await lab.read(0, BLOCK) == b"a" * BLOCK
         assert lab.failures() == [device(0)]
@@ -327,7 +340,10 @@ class PortSuite:
         await lab.driver.hold_all(ARRAY, True)
         write = asyncio.create_task(lab.write(64 * SECTOR, b"i" * BLOCK))
         held = asyncio.create_task(lab.write(0, b"h" * BLOCK))
-        assert await lab.read(64 * SECTOR, BLOCK) == bytes(BLOCK)
+        if lab.gated:
+            await asyncio.wait([write], timeout=0.5)
+        else:
+            assert await lab.read(64 * SECTOR, BLOCK) == bytes(BLOCK)
         assert not write.done()
         await lab.driver.hold_all(ARRAY, False)
         await asyncio.wait_for(write, PATIENCE_S)

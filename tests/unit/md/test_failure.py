@@ -89,25 +89,26 @@ def test_a_probe_that_hung_shows_an_outage_although_it_worked():
 def test_an_unreachable_last_copy_is_waited_for_unless_that_is_unwanted_or_futile(
     queue, gone, event
 ):
-    failure, own = in_outage(queue=queue), Reachability(None, 6000)
-    assert failure.is_due(6000, own, [[]], gone=gone) is bool(event)
-    assert failure.after_probe(6000, own, is_last=True, gone=gone) is None, "the cluster decides"
-    failure.reported = True
-    failure.refused(6000, own, gone=gone)
+    failure, own = in_outage(queue=queue), Reachability(None, 4000)
+    assert not failure.is_due(6000, own, [[]])
+    assert failure.after_probe(4000, own, is_last=True, gone=gone) is None
+    assert failure.after_probe(6000, own, is_last=False, gone=gone) is None
     assert failure.after_probe(6000, own, is_last=True, gone=gone) is event
 
 
 def test_a_last_copy_that_answers_passes_errors_for_a_while_and_only_without_a_mirror():
     failure, own = in_outage(), answering(0, 6000)
+    assert failure.after_probe(6000, own, is_last=True) is Event.PROBE_ANSWERED
     failure.on(Event.PROBE_ANSWERED, 100)
     failure.on(Event.PATH_ERROR, 200)
-    assert failure.is_due(6000, own, [[]])
-    failure.reported = True
-    failure.refused(6000, own)
-    assert failure.after_probe(6000, own, is_last=True) is Event.PASS_ERRORS
     assert failure.after_probe(6000, own, is_last=False) is Event.PROBE_ANSWERED
-    assert failure.after_probe(6000, Reachability(None, 6000), is_last=True) is None
-    assert failure.after_probe(6000 + PASSING_MS, own, is_last=True) is Event.PROBE_ANSWERED
+    for event in (failure.after_probe(6000, own, is_last=True), Event.ERRORS_PASSED):
+        assert failure.on(event, 6000)
+    failure.on(Event.PATH_ERROR, 6001)
+    assert failure.after_probe(6002, Reachability(None, 6002), is_last=True) is None
+    own = answering(6002, 6002)
+    assert failure.after_probe(6002, own, is_last=True) is Event.PASS_ERRORS
+    assert failure.after_probe(6002 + PASSING_MS, own, is_last=True) is Event.PROBE_ANSWERED
 
 
 def test_an_inherited_closed_gate_opens_for_nothing_but_a_commit():

@@ -169,7 +169,7 @@ class KernelLab(PortLab[KernelDriver]):
     def __init__(self, disks: Disks, policy: GatePolicy | None = PORT_POLICY) -> None:
         """policy: None for no error gates."""
         super().__init__()
-        self.policy = policy
+        self.policy, self.gated = policy, policy is not None
         self.disks = disks
         self.driver = self.new_driver()
         self.driver.listen(self)

@@ -196,11 +196,10 @@ async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
     await started(lab, array())
     await out_of_use(lab, member(0).device)
     lab.disks.set(1, "bad_reads")
-    reading = asyncio.create_task(lab.read(0, BLOCK))
+    with pytest.raises(OSError):
+        await lab.read(0, BLOCK)
     await lab.failure_of(member(1).device)
     await released(lab, 1)
-    with pytest.raises(OSError):
-        await reading
     await lab.write(0, DATA)
     assert "queue_if_no_path" in sh("dmsetup", "table")
     lab.disks.heal()
@@ -212,11 +211,10 @@ async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
     await started(lab, array())
     await out_of_use(lab, member(0).device)
     lab.disks.set(1, "dead")
-    reading = asyncio.create_task(lab.read(BLOCK, BLOCK))
+    with pytest.raises(OSError):
+        await lab.read(BLOCK, BLOCK)
     await lab.failure_of(member(1).device)
     await released(lab, 1)
-    with pytest.raises(OSError):
-        await reading
     lab.disks.heal()
     await until(lambda: "queue_if_no_path" in sh("dmsetup", "table"))
     assert await lab.read(0, BLOCK) == OLD

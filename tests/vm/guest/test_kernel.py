@@ -513,7 +513,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await driver.activate(ARRAY)
         await asyncio.gather(*writes)
         await asyncio.gather(hold, return_exceptions=True)
-        assert kept_turn == driver.serial_holds
+        assert kept_turn == (driver.serial_holds or lab.gated)
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
     @pytest.mark.parametrize("level", [1, 10])
@@ -601,7 +601,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await until(lambda: lab.driver.status(ARRAY).writes_in_flight > 0)
         fail = asyncio.create_task(lab.driver.fail(ARRAY, hung))
         await until(lambda: lab.driver.status(ARRAY).members[1].blocked)
-        assert not fail.done()
+        assert lab.gated or not fail.done()
         await lab.driver.hasten(ARRAY, [hung], free=False)
         await fail
         await lab.driver.unblock(ARRAY, hung)
@@ -715,6 +715,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         driver = lab.driver = lab.new_driver(hold_deadline_ms=2_000)
         assert await driver.inherit([state]) == (ARRAY,)
         driver.listen(lab)
+        driver.committed(state)
         lab.disks.give_up()
         await lab.failure_of(broken)
         await failed_everywhere(lab, broken, driver.stop_sync(ARRAY))
