@@ -200,6 +200,7 @@ class Node:
         self.upgrade = Upgrade(self, configured_timing or timing, version, reset=reset_timing)
         self.ledger.on_cluster = self.upgrade.on_cluster
         self._compose()
+        self.departures.local_fault = local_fault
         self._compose_writer(local_fault, limits or SyncLimits())
         self.keeper.degraded_wait_ms = degraded_wait_ms
         self._inherit(frozenset(inherited))

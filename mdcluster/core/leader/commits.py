@@ -495,12 +495,14 @@ class Commits:
             return
         if not ev.written and not ev.failed and entry.state.writable:
             return  # refused by the gate: tried again when the lease lives
+        due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
+        if self.outages.is_timing(entry.state.uuid, self._env.now_ms):
+            track.again_ms = 0  # with a long pause, two short outages would count as one
         if ev.failed:
             self._again_soon(track)
         else:
             track.again_ms = 0
             self._ledger.note_projected(track.key, ev.stamp)
-        due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
         for device, why in ev.failed:
             self._writer.superblock_failed(entry.state, device, why, due.get(device))
         self._distribute(track)

@@ -21,6 +21,11 @@ class SuperblockOutages:
     def end_term(self) -> None:
         self._since_ms = {}
 
+    def is_timing(self, array: ArrayId, now_ms: int) -> bool:
+        """Whether the retry time of one of its members is running."""
+        since_ms = self._since_ms.get(array, {}).values()
+        return any(now_ms - began_ms < (self.retry_ms or 0) for began_ms in since_ms)
+
     def due(
         self, state: ArrayState, failed: Sequence[tuple[DeviceId, str]], now_ms: int
     ) -> dict[DeviceId, Doubt]:

@@ -108,6 +108,7 @@ class Departures:
         self._adopted: set[ArrayId] = set()  # being left because of another cluster
         self._prepared: dict[ArrayId, None] = {}  # a commit may list this life, latest last
         self.shutting_down = False
+        self.local_fault = "fail"  # this node's `[policy] local_fault`
 
     # --- members that fail here -------------------------------------------------------------
 
@@ -146,7 +147,9 @@ class Departures:
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
             return  # it is being left for this failure already
         newest = self._replica.newest(array) or state
-        waits = doubt is Doubt.UNREACHABLE and not survives_without(newest, device)
+        # The writer may know that it is the last copy before this node does.
+        by_policy = self.local_fault == "leave" and survives_without(newest, device)
+        waits = doubt is Doubt.UNREACHABLE and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not waits:
             self.leave(array, refusal)
         elif survives_without(state, device):
