@@ -56,7 +56,6 @@ from mdcluster.fence.bytime import by_watchdog
 from mdcluster.fence.provider import Waits
 from mdcluster.runtime.inbox import URGENT
 from tests.sim.mdmodel import Md
-from tests.sim.shell import ArrayShell
 from tests.sim.spectating import DroppedMembers, SpectatorReads
 from tests.sim.watchdog import Watchdog
 
@@ -145,7 +144,7 @@ class Host:
 
     def _new_process(self) -> None:
         self.gate = (0, 0)
-        self.shell = ArrayShell(self)
+        self.shell = self.world.make_shell(self)
         self.reads = SpectatorReads(self)
         self.lane: deque[Effect] = deque()
         self.lane_busy = False

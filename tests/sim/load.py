@@ -47,6 +47,14 @@ FAULTS_AND_WORK = {
     "roles": 0.05,
     "timing_edits": 0.1,
     "admin_transfer": 0.3,
+    "outages, short": 0.015,
+    "outages, of_all": 0.008,
+    "outages, long": 0.008,
+    "outages, crossed": 0.015,
+    "gates retried": 0.1,
+    "gates released early": 0.005,
+    "last copies waited for": 0.001,
+    "daemon starts with I/O at a gate": 0.008,
 }
 COMMANDS = {
     "CreateArray": 1.0,

@@ -17,12 +17,13 @@ from mdcluster.core.effects import Activate, ShutGate, Stopped, ZeroSlot
 from mdcluster.core.election import Election
 from mdcluster.core.events import Fenced, Held, Sampled, SyncReached
 from mdcluster.core.joint_timing import JointTiming
-from mdcluster.core.leader import commits, evaluation, keeper, resync
+from mdcluster.core.leader import commits, evaluation, keeper, outages, resync
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.applied import AppliedBy
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.evaluation import Evaluation
 from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.outages import SuperblockOutages
 from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.tracks import Commit, Stage, Track
@@ -40,6 +41,7 @@ from mdcluster.core.model import (
     ArrayId,
     ArrayState,
     DeviceId,
+    Doubt,
     EndLife,
     Entry,
     FailMember,
@@ -58,6 +60,7 @@ from tests.sim import (
     array_scenes,
     assembling,
     exclusive,
+    gate_worlds,
     hiccups,
     hosts,
     overtaking,
@@ -370,6 +373,16 @@ LONG_GRACE = replace(WATCHDOG_TIMING, grace_ms=6500)
 """So long that it shows where it is left out, though no feed is late."""
 
 KERNEL: dict[str, Any] = {"quirks": Quirks(outlives=True)}
+
+
+def _never_waits(self, change, doubt, refusal, on_refused=Departures._on_refused):
+    on_refused(self, change, Doubt.NONE if doubt is Doubt.UNREACHABLE else doubt, refusal)
+
+
+def _due_at_once(self, state, failed, now_ms, due=SuperblockOutages.due):
+    self.retry_ms = 0
+    return due(self, state, failed, now_ms)
+
 
 PLANTED: dict[str, Planted] = {
     "watchdog_counted_once": Planted(
@@ -776,5 +789,20 @@ PLANTED: dict[str, Planted] = {
         ((Keeper, "_hand_over_to_a_runner", _never_hands_over),),
         scenes.mix_of(scenes.writer_without_disks, trouble_us=15_000_000),
         "(9)",
+    ),
+    "leaves_for_an_unreachable_last_copy": Planted(
+        ((Departures, "_on_refused", _never_waits),),
+        lambda: gate_worlds.mix_with("crossed", trouble_us=3_000_000),
+        "leaves the array",
+    ),
+    "superblock_outage_has_no_retry_time": Planted(
+        ((SuperblockOutages, "due", _due_at_once),),
+        lambda: gate_worlds.mix_with("short", trouble_us=3_000_000),
+        "short or a total outage",
+    ),
+    "superblock_outage_needs_no_mirror": Planted(
+        ((outages, "survives_without", lambda state, *devices: True),),
+        lambda: gate_worlds.mix_with("of_all"),
+        "short or a total outage",
     ),
 }

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
 
-from tests.sim import hiccups, witness_worlds
+from tests.sim import gate_worlds, hiccups, witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.load import LOAD_MIN
 from tests.sim.swarm import run_seed
@@ -47,7 +47,9 @@ class Result:
 def mix_of(seed):
     if seed % SHARE == 0:
         return witness_mix(seed)
-    return None if seed % hiccups.SHARE else hiccups.hiccup_mix(seed)
+    if seed % hiccups.SHARE == 0:
+        return hiccups.hiccup_mix(seed)
+    return None if seed % gate_worlds.SHARE else gate_worlds.gate_mix(seed)
 
 
 def one(seed: int) -> Result:

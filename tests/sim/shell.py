@@ -77,6 +77,9 @@ if TYPE_CHECKING:
 class ArrayShell(Copying):
     """Carries out what concerns arrays for one host, for one daemon."""
 
+    array_class = MdArray
+    write_error = "write error"  # of a superblock
+
     def __init__(self, host: Host) -> None:
         self.host = host
         self.world = host.world
@@ -231,7 +234,7 @@ class ArrayShell(Copying):
             if disk is None or disk.device != device:
                 failed.append((device, "the disk is not to be found"))
             elif not disk.writes_for(self.host.index):
-                failed.append((device, "write error"))
+                failed.append((device, self.write_error))
             elif _is_old_copy(disk, effect):
                 failed.append((device, "it is an old copy"))
             elif not _takes(disk, entry.state):
@@ -475,7 +478,7 @@ class ArrayShell(Copying):
             return "the commit lists no bitmap slot for this life"
         if host.spectator:
             return ""  # listed by what the daemon before has prepared: it leaves
-        array = MdArray(host, state, slot.index)
+        array = self.array_class(host, state, slot.index)
         if self.is_fresh(state.uuid, slot):
             self._clear_slot(state, slot.index)
         problem = array.follow(state, self.find)

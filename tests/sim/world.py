@@ -34,6 +34,7 @@ from tests.sim.checkers import Checkers
 from tests.sim.disks import Disk
 from tests.sim.hosts import Core, Host
 from tests.sim.network import Network, Weather
+from tests.sim.shell import ArrayShell
 from tests.sim.witness import Witnesses
 from tests.sim.workload import Workload
 from tests.timings import short
@@ -134,6 +135,7 @@ class World:
         self.fence_slow_us = 0  # how long the providers take, at least
         self.acked_by_hand: set[Life] = set()
         self.make_core = core_factory
+        self.make_shell: Callable[[Host], ArrayShell] = ArrayShell
         self.network = Network(self, weather)
         self.check = Checkers(self)
         self.workload = Workload(self)

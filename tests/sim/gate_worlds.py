@@ -1,0 +1,159 @@
+"""Worlds with error gates: one outage after another, with commits and daemon restarts in them.
+
+Two more invariants hold here. A member is failed only after an outage of its own that outlasts
+the retry time. No node leaves the array, not even if it alone cannot reach the last copy.
+"""
+
+from functools import partial
+from random import Random
+
+from mdcluster.core.model import MarkMembers, MemberState
+from tests.sim.disks import EVERY_HOST
+from tests.sim.faults import SECOND_US
+from tests.sim.gates import RETRY_MS, GatedShell
+from tests.sim.network import Weather
+from tests.sim.swarm import Mix
+from tests.sim.world import Quirks
+
+SHARE = 19
+"""One seed in so many."""
+RETRY_US = RETRY_MS * 1000
+LOOK_US = 100_000
+
+
+class Outages:
+    """Each kind of outage is a method that starts it, and returns how long it lasts."""
+
+    def __init__(self, kinds, restarts, run):
+        self.run, self.world, self.rng = run, run.world, run.rng
+        self.kinds, self.restarts = kinds, restarts
+        self.uuid = self.world.workload.arrays[0]
+        self.may_fail = set()
+        self._check()
+        self._next()
+
+    def short(self):
+        return self._cut(self.rng.choice(self._members()), self._anyone(), self._short_us())
+
+    def of_all(self):
+        """The members return one by one."""
+        host, for_us = self._anyone(), self._long_us()
+        return max(self._cut(one, host, for_us + self._short_us()) for one in self._members())
+
+    def long(self):
+        device = self.rng.choice(self._members())
+        self.may_fail.add(device)
+        return self._cut(device, self._anyone(), self._long_us())
+
+    def crossed(self):
+        """Each of two hosts loses another member. Slow commits let their reports cross."""
+        devices, for_us = self._members()[:2], self._long_us()
+        self.may_fail.update(devices)
+        for host in self.world.hosts:
+            host.fsync_late_us = self.rng.randrange(150_000)
+            self.world.after_us(for_us, setattr, host, "fsync_late_us", 0)
+        hosts = self.rng.sample(range(len(self.world.hosts)), len(devices))
+        return max(self._cut(*pair, for_us) for pair in zip(devices, hosts, strict=True))
+
+    def _members(self):
+        return [member.device for member in self.world.array(self.uuid).in_sync]
+
+    def _anyone(self):
+        return self.rng.choice((EVERY_HOST, self.rng.randrange(len(self.world.hosts))))
+
+    def _short_us(self):
+        return self.rng.randrange(RETRY_US // 20, RETRY_US * 9 // 10)
+
+    def _long_us(self):
+        return self.rng.randrange(RETRY_US * 3 // 2, 4 * RETRY_US)
+
+    def _cut(self, device, host, for_us):
+        disk = self.world.disk_of(device)
+        self.world.say(None, device, "is unreachable for host", host, "for", for_us, "us")
+        disk.bad_reads.add(host)
+        disk.bad_writes.add(host)
+        self.world.after_us(for_us, disk.mend)
+        return for_us
+
+    def _next(self):
+        world = self.world
+        if not world.trouble:
+            return
+        if not self._is_calm():
+            world.after_us(LOOK_US, self._next)
+            return
+        kind = self.rng.choice(self.kinds)
+        world.load[f"outages, {kind}"] += 1
+        for_us = getattr(self, kind)()
+        if self.rng.random() < 0.6:  # a commit, so that superblocks are written
+            at_us = self.rng.randrange(for_us // 2)
+            world.after_us(at_us, world.workload.wish, MarkMembers(self.uuid))
+        if self.rng.random() < self.restarts:
+            world.after_us(self.rng.randrange(for_us), self._restart)
+        world.after_us(for_us + LOOK_US, self._next)
+
+    def _is_calm(self):
+        """Everyone has seen the last outage end; otherwise two would count as one."""
+        arrays = [host.md.arrays.get(self.uuid) for host in self.world.hosts]
+        if not all(array and array.host.up and array.clean for array in arrays):
+            return False
+        if any(x.parked or any(gate.in_outage for gate in x.gates.values()) for x in arrays):
+            return False
+        return not self.world.check.superblocks_behind(self.world.array(self.uuid))
+
+    def _restart(self):
+        if not self.world.trouble:
+            return
+        host = self.rng.choice(self.world.hosts)
+        host.crash()
+        self.world.after_us(self.rng.randrange(1000, 2 * SECOND_US), self.run.boot, host)
+
+    def _check(self):
+        world = self.world
+        world.after_us(LOOK_US, self._check)
+        state = world.array(self.uuid)
+        for member in state.members if state else ():
+            if member.state is MemberState.FAULTY and member.device not in self.may_fail:
+                world.check.fail(f"(9) {member.device} is failed for a short or a total outage")
+        if world.load["LeaveArray"]:
+            world.check.fail("(9) a node leaves the array for an outage")
+
+
+def _install_gates(run):
+    world, make_core = run.world, run.world.make_core
+
+    def gated_core(host):
+        core = make_core(host)
+        core.commits.outages.retry_ms = RETRY_MS
+        return core
+
+    world.make_core, world.make_shell = gated_core, GatedShell
+    world.workload.pause_us = 60_000
+
+
+def mix_with(*kinds, restarts=0.0, stalls=False, **facts):
+    return Mix(
+        setup=_install_gates,
+        script=partial(Outages, kinds, restarts),
+        assume_clean=True,
+        quirks=Quirks(kernel_md=True, outlives=True, stalls=stalls),
+        **facts,
+    )
+
+
+def gate_mix(seed):
+    rng = Random(f"gates {seed}")
+    return mix_with(
+        *("short", "short", "of_all", "long", "crossed", "crossed"),
+        restarts=rng.choice((0.0, 0.5, 1.0)),
+        stalls=rng.random() < 0.5,
+        hosts=rng.choice((3, 3, 4)),
+        disks=rng.choice((2, 2, 3)),
+        raid10=rng.choice((None, None, None, (4, 2, 1), (3, 2, 1))),
+        drift=True,
+        weather=Weather(
+            delay_max_us=rng.choice((1_000, 20_000)),
+            loss=rng.choice((0.0, 0.0, 0.1)),
+            in_order=rng.random() < 0.6,
+        ),
+    )

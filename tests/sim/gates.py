@@ -1,0 +1,214 @@
+"""md behind error gates (docs/ERROR-GATE.md), moved by the kernel driver's own state machine.
+
+A path error closes the gate, which then holds all I/O of that member below md: writes stay in
+flight, and reads give no answer. Only a running daemon probes, retries, reports and releases.
+
+Not modelled: syncs, host crashes, errors that pass the gate, and `no_path = "fail"`.
+"""
+
+from collections import defaultdict
+
+from mdcluster.core.effects import Apply, Unblock
+from mdcluster.core.events import MemberFailed
+from mdcluster.core.model import ArrayState, Doubt
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.md.kernel.failing import STUCK_S
+from mdcluster.md.kernel.failure import (
+    INHERITED_AS,
+    Event,
+    GatePolicy,
+    MemberFailure,
+    Phase,
+    Position,
+    Reachability,
+)
+from mdcluster.md.kernel.gates import TICK_S
+from tests.sim.disks import BLOCKS
+from tests.sim.mdmodel import MdArray
+from tests.sim.shell import ArrayShell
+
+RETRY_MS = 1000
+POLICY = GatePolicy(RETRY_MS)
+TICK_US = int(TICK_S * 1_000_000)
+
+
+class GatedArray(MdArray):
+    def __init__(self, host, state, slot):
+        super().__init__(host, state, slot)
+        self.gates = defaultdict(lambda: MemberFailure(POLICY))  # by leg
+        self.parked = []  # (write, leg, the leg whose gate holds it)
+        self._tended = set()
+        self._read_held = False
+
+    # --- I/O -----------------------------------------------------------------------------
+
+    def _answers(self, leg):
+        return leg.disk.reads_for(self.host.index) and leg.disk.writes_for(self.host.index)
+
+    def _holds(self, leg):
+        """Send a request to the gate; whether it stays there."""
+        gate = self.gates[leg]
+        if not self._answers(leg) and gate.on(Event.PATH_ERROR, self.host.clock_ms()):
+            self.host.world.say(self.host, "closes the gate of", leg.device)
+            self.host.world.load["gates closed by an error"] += 1
+            self._tend(leg)
+        return gate.position is Position.CLOSED
+
+    def _set_bits(self, mask):
+        return []  # `land` writes them, through the gates
+
+    def land(self, life, write, leg):
+        """No data is written before every member has the bit, or has been released."""
+        if self.host.life != life or write not in self.in_flight:
+            return
+        if self.gates[leg].phase is Phase.RELEASED:
+            self.host.run(self.returned, write, leg, False)
+            return
+        bit = self.whole(1 << write.block)
+        for other in self.legs:
+            needed = other is leg or other.disk.bits[self.slot] & bit != bit
+            if not needed or self.gates[other].phase is Phase.RELEASED:
+                continue
+            if self._holds(other):
+                self.parked.append((write, leg, other))
+                return
+            other.disk.bits[self.slot] |= bit
+        super().land(life, write, leg)
+
+    def _retry(self):
+        parked, self.parked = self.parked, []
+        for write, leg, _ in parked:
+            self.land(self.host.life, write, leg)
+
+    def read(self, block):
+        self._read_held = False
+        answer = super().read(block)
+        return None if answer is None or self._read_held or self._holds(answer[1]) else answer
+
+    def _read_failed(self, leg):
+        self._read_held |= self._holds(leg)
+
+    # --- the daemon's part, as in mdcluster.md.kernel.gates and .failing -------------------
+
+    def _tend(self, leg):
+        if self.host.up and leg not in self._tended:
+            self._tended.add(leg)
+            self.host.later(1000, self._tick, leg, defaultdict(Reachability))
+
+    def _tick(self, leg, seen):
+        gate, now_ms = self.gates[leg], self.host.clock_ms()
+        if gate.phase is Phase.RETRYING:
+            gate.on(Event.RETRY_SUCCEEDED, now_ms)
+        elif gate.phase is Phase.OUTAGE:
+            self._probe(leg, seen, now_ms)
+        if gate.in_outage:
+            self.host.later(TICK_US, self._tick, leg, seen)
+        else:
+            self._tended.discard(leg)
+
+    def _probe(self, leg, seen, now_ms):
+        gate = self.gates[leg]
+        for one in self.legs:
+            seen[one].record(now_ms, now_ms, answered=self._answers(one), retry_ms=RETRY_MS)
+        others = [x for x in self.legs if x is not leg and x.in_sync and not x.faulty]
+        groups = [roles for roles in self.layout.groups if leg.role in roles]
+        mirrors = [[seen[x] for x in others if x.role in roles] for roles in groups]
+        if gate.is_due(now_ms, seen[leg], mirrors):
+            gate.reported = True
+            self.host.world.load["outages reported"] += 1
+            self.host.event(MemberFailed(self.uuid, leg.device, "no path", Doubt.UNREACHABLE))
+        event = gate.after_probe(now_ms, seen[leg], is_last=not all(mirrors))
+        if event is not None and gate.on(event, now_ms):
+            self.host.world.load["gates retried"] += 1
+            self._retry()
+
+    def adopt_gates(self):
+        """A new daemon knows only each gate's position."""
+        self._tended.clear()
+        self.host.world.load["daemon starts with I/O at a gate"] += bool(self.parked)
+        for leg, gate in self.gates.items():
+            at = Position.OPEN if gate.position is Position.RETRY else gate.position
+            self.gates[leg] = MemberFailure(POLICY, INHERITED_AS[at])
+
+    def dropped_by(self, state):
+        in_use = {member.device for member in state.writable}
+        return [leg for leg in self.legs if leg.device not in in_use]
+
+    def committed(self, state):
+        dropped, now_ms = self.dropped_by(state), self.host.clock_ms()
+        for leg in self.legs:
+            if leg in dropped:
+                self.gates[leg].on(Event.COMMITTED_FAULTY, now_ms)
+                leg.bad = set(range(BLOCKS))  # no read of it will ever return data
+            elif self.gates[leg].on(Event.COMMITTED_IN_USE, now_ms):
+                leg.bad = set()
+                self._tend(leg)
+
+    def release(self, leg):
+        """md gets errors for what the gate holds."""
+        self.set_faulty(leg)
+        for event in (Event.COMMITTED_FAULTY, Event.DROPPED_EVERYWHERE):
+            self.gates[leg].on(event, self.host.clock_ms())
+        self._retry()
+
+    def release_early(self, leg):
+        """At worst the driver must also acknowledge the writes that only this member has missed."""
+        self.release(leg)
+        for write in [write for write in self.held if write.failed == [leg]]:
+            self.held.remove(write)
+            self._finish(write)
+
+    def unblock(self, device):
+        leg = self.leg(device)
+        if leg is not None and leg.faulty:
+            self.release(leg)
+        elif leg is not None:
+            self.host.world.load["last copies waited for"] += 1
+            self.gates[leg].refused(self.host.clock_ms())
+        super().unblock(device)
+
+
+class GatedShell(ArrayShell):
+    array_class = GatedArray
+    write_error = Reason(Code.UNAVAILABLE, "no path")
+
+    def __init__(self, host):
+        super().__init__(host)
+        self._stuck = {}  # by array: the Apply that waits for I/O at a gate
+        for array in host.md.arrays.values():
+            array.adopt_gates()
+
+    def add(self, effect):
+        """Gates close, and are released, ahead of the array's queue."""
+        if isinstance(effect, Apply) and isinstance(effect.entry.state, ArrayState):
+            if array := self.md(effect.entry.key):
+                array.committed(effect.entry.state)
+        elif isinstance(effect, Unblock) and (array := self.md(effect.array)):
+            for leg in array.legs:
+                if leg.faulty and leg.device in effect.devices:
+                    array.release(leg)
+        super().add(effect)
+
+    def _apply(self, effect):
+        """With `Quirks.stalls`, md waits for the I/O that a dropped member's gate holds."""
+        array = self.md(effect.entry.key)
+        if array is not None and self.world.quirks.stalls and self._awaited(array, effect):
+            self._stuck[array.uuid] = effect
+        else:
+            super()._apply(effect)
+
+    @staticmethod
+    def _awaited(array, effect):
+        holding = {leg for _, _, leg in array.parked}
+        return [x for x in array.dropped_by(effect.entry.state) if x in holding and not x.faulty]
+
+    def _hasten(self, effect):
+        if stuck := self._stuck.pop(effect.array, None):
+            array = self.md(effect.array)
+            for leg in self._awaited(array, stuck):
+                age_ms = self.host.clock_ms() - array.gates[leg].entered_ms
+                if leg.device in effect.failed and (effect.free or age_ms >= STUCK_S * 1000):
+                    self.world.load["gates released early"] += 1
+                    array.release_early(leg)
+            self._apply(stuck)
+        super()._hasten(effect)
