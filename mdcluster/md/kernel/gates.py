@@ -305,6 +305,8 @@ class Gate:
             if done and self.phase is Phase.RETRYING and self.phase_age_s >= TICK_S:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(Event.RETRY_SUCCEEDED)
+        else:
+            self.check()  # an error while the table was being replaced has gone unnoticed
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.failure.policy.retry_ms

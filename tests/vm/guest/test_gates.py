@@ -198,8 +198,6 @@ async def test_a_last_copy_that_answers_passes_its_errors_on(lab):
     lab.disks.set(1, "bad_reads")
     with pytest.raises(OSError):
         await lab.read(0, BLOCK)
-    await lab.failure_of(member(1).device)
-    await released(lab, 1)
     await lab.write(0, DATA)
     assert "queue_if_no_path" in sh("dmsetup", "table")
     lab.disks.heal()
@@ -213,8 +211,6 @@ async def test_an_unreachable_last_copy_can_give_errors_instead(bench):
     lab.disks.set(1, "dead")
     with pytest.raises(OSError):
         await lab.read(BLOCK, BLOCK)
-    await lab.failure_of(member(1).device)
-    await released(lab, 1)
     lab.disks.heal()
     await until(lambda: "queue_if_no_path" in sh("dmsetup", "table"))
     assert await lab.read(0, BLOCK) == OLD
