@@ -24,6 +24,7 @@ class Attached:
     changes: int = 0  # how often that has begun
     rescued: list[tuple[int, int]] = field(default_factory=list)  # see `copy.complete`
     gate: Gate | None = None  # then `dir` is the gate's; `path` and `number` stay the disk's
+    unblocks: int = 0  # a last copy can fail again right after each
     standing_in: bool = False  # `blocked` only for another member: see `Failures._block_writes`
 
     @property

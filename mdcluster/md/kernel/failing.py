@@ -208,6 +208,7 @@ class Failures:
         # With this flag md would leave the member out of every later write to a bad block.
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
+        member.unblocks += 1
         self._end_standing_in()
 
     def _acknowledge(self, member: Attached) -> None:

@@ -109,8 +109,9 @@ class Watch:
     def look(self) -> None:
         """Tell what has failed since the last look."""
         for member in self._array.table.members.values():
+            count = member.unblocks + (member.gate.reports if member.gate else 0)
             why, doubt = self._why_failed(member)
-            told = (doubt, member.gate.reports if member.gate else 0)
+            told = (doubt, count)
             if not why:
                 self._told.pop(member.device, None)
             elif self._told.get(member.device) != told:

@@ -765,6 +765,17 @@ def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_pat
     assert last.dir.flags == {"in_sync"}
 
 
+def test_a_last_copy_that_fails_again_at_once_is_reported_again(md, tmp_path):
+    found, told = md.running(tmp_path), []
+    found.table.members[device(0)].failed = True
+    watch = Watch(found, lambda failed, *_: told.append(failed))
+    for _ in range(2):
+        md.member(1, "blocked,in_sync")
+        watch.look()
+        found.failures.unblock(device(1))
+    assert told == [device(1)] * 2
+
+
 def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkeypatch):
     monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
     found, start = md.running(tmp_path), DATA_OFFSET_SECTORS

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from mdcluster.core.model import DeviceId
+from mdcluster.core.model import DeviceId, Doubt
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.driver import KernelDriver
 from mdcluster.md.kernel.failure import GatePolicy
@@ -171,6 +171,7 @@ class KernelLab(PortLab[KernelDriver]):
         super().__init__()
         self.policy, self.gated = policy, policy is not None
         self.disks = disks
+        self._unblocking = set()
         self.driver = self.new_driver()
         self.driver.listen(self)
         self._users = ThreadPoolExecutor(64)  # writes that are held take a thread each
@@ -184,6 +185,20 @@ class KernelLab(PortLab[KernelDriver]):
             notes_dir=self.disks.notes,
             gates=self.policy and Gates(self.policy),
         )
+
+    def member_failed(self, array, device, why, doubt=Doubt.NONE):
+        """Behind a gate the errors of a last copy come one by one. As the core would, unblock the
+        later ones; the first is the test's."""
+        running = self.driver._arrays.get(ARRAY)
+        member = running and running.array.table.members.get(device)
+        if self.gated and member and member.unblocks and not member.failed:
+            self._unblocking.add(asyncio.create_task(self._unblock_again(device)))
+        super().member_failed(array, device, why, doubt)
+
+    async def _unblock_again(self, device):
+        with suppress(DriverError):
+            await self.driver.unblock(ARRAY, device)
+            await self.driver.activate(ARRAY)
 
     async def write(self, offset_bytes: int, data: bytes) -> None:
         """O_DIRECT, in a thread that may have to wait."""
@@ -239,6 +254,7 @@ class KernelLab(PortLab[KernelDriver]):
     async def close(self) -> None:
         """Whatever the test left behind: release what is held, stop, empty the disks."""
         self.disks.heal()
+        await asyncio.gather(*self._unblocking)
         if ARRAY in self.driver.arrays():
             await self._release_all()
             await asyncio.wait_for(self.driver.stop(ARRAY, force=True), PATIENCE_S)
