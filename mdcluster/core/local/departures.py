@@ -208,6 +208,7 @@ class Departures:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         self._holds.left(ev.array)
         self._adopted.discard(ev.array)
+        self.kept.pop(ev.array, None)
         self._replica.left(ev.array)
         self._leaving.discard(ev.array)
         if not self._replica.is_gone(ev.array):
@@ -239,6 +240,7 @@ class Departures:
     def state_applied(self, state: ArrayState) -> None:
         if self._env.me not in state.running:
             self._unlisted.add(state.uuid)
+            self.kept.pop(state.uuid, None)
             rejoin = self._rejoin.get(state.uuid)
             if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
                 del self._rejoin[state.uuid]
@@ -302,8 +304,8 @@ class Departures:
         self._env.emit(Stopped(self._run_on()))
 
     def _run_on(self) -> tuple[ArrayId, ...]:
-        """What md runs on without this process."""
-        here = self._replica.running if self._outlives else ()
+        """What md runs on without this process, also what it started as the stop was asked for."""
+        here = (*self._replica.running, *self.kept, *self._leaving) if self._outlives else ()
         return tuple(sorted(self._replica.inherited.union(here)))
 
     def try_stop(self) -> None:
