@@ -20,6 +20,12 @@ class GatedDriver(Protocol):
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
         """`unblock` of these members is to follow; those that were failed may give errors now."""
 
+    async def add_gates(self, array: ArrayId) -> None:
+        """Give members that were attached without a gate one, if the array allows that now.
+
+        Unlike the other calls, this one takes its turn in the array.
+        """
+
     def unreachable(self) -> list[tuple[ArrayId, DeviceId]]:
         """The members whose I/O is failing on this host."""
 

@@ -66,8 +66,6 @@ LOOK_S: Final = 0.02
 DRAIN_S: Final = 1.0
 """How long a node that has lost its lease lets writes finish before it closes the gates."""
 ADD_GATE_MS: Final = 60_000
-FIRST_LEASE_S: Final = 2.0
-"""A new daemon may get its first lease just after it has activated the arrays."""
 STOP_AGAIN_S: Final = 0.5
 STOP_AGAIN_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
@@ -423,19 +421,20 @@ class KernelDriver:
         target = self._of(array).array
         self._hold_again(target)
         await self._run(target, target.admission.activate)
-        await self._add_gates(self._of(array))
+        await self.add_gates(array)
 
-    async def _add_gates(self, running: _Running) -> None:
-        """To members that an earlier daemon attached without; those left out get another turn."""
+    async def add_gates(self, array: ArrayId) -> None:
+        running = self._of(array)
         target = running.array
-        if target.table.ungated and running.paused:
-            await asyncio.sleep(FIRST_LEASE_S)
         for member in target.table.ungated:
             busy = running.sync or target.table.recovering or target.table.in_outage
             if busy or running.paused or target.md.shut or not target.admission.activated:
                 return
-            with suppress(PendingError):
+            try:
                 await self._run(target, partial(target.roles.add_gate, member), ADD_GATE_MS)
+            except DriverError as error:
+                log.warning("%s has no error gate yet: %s", member.path, error)
+                return
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
         target = self._of(array).array

@@ -169,8 +169,15 @@ class Failures:
                 member.dir.write("state", "-blocked")
 
     def _release_gate(self, member: Attached) -> None:
-        """`faulty` first, so that md does not retry the held writes sector by sector."""
+        """`faulty` first, so that md does not retry the held writes sector by sector. But if the
+        other copy is failing too, md must record which writes this one lacks: see `copy.complete`.
+        """
         assert member.gate is not None
+        if any(m.in_outage for m in self.table.members.values() if m is not member):
+            member.gate.release()
+            end_s = time.monotonic() + STUCK_S
+            while member.dir.writes_in_flight and time.monotonic() < end_s:
+                time.sleep(TRY_S)
         try:
             if "faulty" not in member.dir.flags and not self.table.is_last_good(member):
                 self.md.set_faulty(member.md_number)

@@ -88,8 +88,7 @@ class Roles:
         if self.table.is_last_good(member) or not answers(member.disk):
             return
         with self.ranges.all_suspended():
-            if not self.table.is_quiet:
-                return
+            self.md.until(lambda: self.table.is_quiet, "md did not finish its writes")
             member.set_changing(True)
             problem = ""
             while not self._is_replaced(member):  # or writes would go on without it
@@ -100,6 +99,7 @@ class Roles:
                         problem = str(error)
                         log.error("array %s: writes stay suspended: %s", self.md.name, error)
                     time.sleep(1)
+            log.info("array %s: %s has an error gate now", self.md.name, member.path)
             self.admission.answer_while_suspended()
 
     def _is_replaced(self, old: Attached) -> bool:
