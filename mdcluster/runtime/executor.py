@@ -317,6 +317,9 @@ class Executor:
         if self.on_applied is not None and isinstance(entry.state, ArrayState) and not problem:
             await self.on_applied(entry.state)
         self._feed(Applied(entry.key, entry.stamp, problem, lost, block_bytes))
+        if self._gated and not problem and self._runs(array):
+            with self._logged("add error gates", array):
+                await self._gated.add_gates(array)
 
     async def _leave(self, effect: LeaveArray) -> None:
         """An array that cannot be stopped by force takes the node with it: others count on it."""

@@ -16,5 +16,5 @@ def gate_waits(driver: GatedDriver, states: Iterable[ArrayState], node: str) -> 
         yield Waiting(names.get(array, array), text, 0, Cause.PATH.value, (device,), ends)
     for array, device in driver.ungated():
         text = f"{device} has no error gate on {node}, so a path failure can lose writes"
-        ends = f"the array is in sync and the daemon on {node} restarts, or the array does"
+        ends = "the array is writable and in sync, and the member has a working mirror"
         yield Waiting(names.get(array, array), text, 0, Cause.UNGATED.value, (device,), ends)

@@ -55,14 +55,14 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     writer = cluster.start_all()
     (follower,) = (guest for guest in lab.guests if guest.name != writer)
 
-    # Without a bitmap a follower writes no metadata: only the daemon's flush sees the error.
+    # Without a bitmap a follower writes no metadata: only a flush meets the error.
     cluster.create("bare", "d1", "d2", options="--assume-clean --bitmap=none")
     detail = follower.run("mdcadm --detail /dev/md/bare").out
     print(detail)
     assert "Member 0 Cache : write through" in detail
     assert "Member 1 Cache : write back" in detail
     lose_flushes(cluster, follower, "bare", "d1", "d2")
-    assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("flush:")
+    assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("its I/O has")
 
     cluster.create("data", "d3", "d4", options="--assume-clean")
     lose_flushes(cluster, lab[writer], "data", "d3", "d4")

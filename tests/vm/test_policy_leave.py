@@ -15,7 +15,7 @@ pytestmark = pytest.mark.kernel("6.1")
 
 
 def test_node_that_cannot_write_a_member_goes(proof: Proof) -> None:
-    """Its kernel holds the failed write, so its writers hang until its host is switched off."""
+    """Its gate holds the failed write, so its writers wait; here until its host is switched off."""
     cluster = proof.cluster
     proof.in_sync()
     name = proof.rng.choice(proof.names)

@@ -17,7 +17,7 @@ def test_stock_kernels_pass(lab: Lab) -> None:
 
     assert done.rc == 0, done.out
     assert told["kernel"] == lab.kernels[0].version
-    assert [check["passed"] for check in told["checks"]] == [True] * 5
+    assert [check["passed"] for check in told["checks"]] == [True] * 6
 
 
 def test_nothing_is_left_of_it(lab: Lab) -> None:
@@ -26,7 +26,7 @@ def test_nothing_is_left_of_it(lab: Lab) -> None:
 
     text = node.run(COMMAND, timeout_s=180).out
 
-    assert [line.split()[0] for line in text.splitlines()] == ["ok"] * 5
+    assert [line.split()[0] for line in text.splitlines()] == ["ok"] * 6
     assert node.run("losetup -a; dmsetup ls; ls /tmp /sys/block").out == before
 
 

@@ -122,14 +122,8 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
     files = first.spawn("files", ["sh", "-c", FILES])
     blocks = spread(150, cluster.detail().array_sectors // 8, 3, seed=1)
 
-    def until_gated(guest):
-        def done():
-            return all(gates.is_gated(guest, disks, array) for array, disks in arrays.items())
-
-        try:
-            cluster.until(done, f"every member has a gate on {guest.name}", limit_s=60)
-        finally:
-            print(guest.run("dmsetup ls; cat /proc/mdstat").out, cluster.why(guest.name))
+    def all_gated():
+        return all(gates.is_gated(g, arrays[array], array) for g in lab.guests for array in arrays)
 
     cluster.command = ["mdclusterd"]
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
@@ -140,8 +134,9 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
             cluster.writer()
             for array in arrays:
                 cluster.until_running(array, *cluster.daemons)
-            until_gated(guest)
             load.progress()
+        cluster.until(all_gated, "every member has a gate on every node")
+        load.progress()
     first.run("touch /run/enough")
     assert files.wait(LIMIT_S) == 0
     first.run(VERIFY, timeout_s=LIMIT_S)
