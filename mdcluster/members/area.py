@@ -5,8 +5,8 @@ Order, and who lets it through:
 1. proof: the superblock, the area's header or the nonce says that this is the device;
 2. through the gate: a new area, all zero (only where none of this array and device stands, so
    that no bitmap slot in use is ever cleared), or a new node table in the header;
-3. the record in this node's own ring: its own blocks, no gate. Before the superblock, so that
-   whoever reads the superblock finds the commit behind it;
+3. through the gate, as the member may be a snapshot by now: the record in this node's own ring.
+   Before the superblock, so that whoever reads the superblock finds the commit behind it;
 4. through the gate: the superblock, never an older one over a newer one;
 5. through the gate: the nonce goes. It proves a device only until the superblock does.
 
@@ -150,7 +150,7 @@ def _write(
         else:
             assert known is not None
             memo = _settle(path, member, writing, identity, known, gated)
-        memo = _write_ring(path, memo, writing)
+        memo = _write_ring(gated, memo, writing)
         made = project(writing.state, writing.entry.stamp, member, writing.now_s)
         gated.write(SUPER_OFFSET_BYTES, encode(made))
         if memo.nonce:
@@ -359,7 +359,7 @@ def _ring_of(header: Header, node: UUID) -> int | None:
     return None
 
 
-def _write_ring(path: str, memo: Memo, writing: Writing) -> Memo:
+def _write_ring(gated: DeviceWriter, memo: Memo, writing: Writing) -> Memo:
     """A new stamp alone goes over the older of two records that say the same: what was changed
     before can still be read, and the newest record is whole at any moment."""
     header = memo.header
@@ -382,8 +382,7 @@ def _write_ring(path: str, memo: Memo, writing: Writing) -> Memo:
         payload_of(writing.entry),
     )
     at = rings.record_offset_bytes(header.area, voter, _LANE, index)
-    with DeviceWriter(path, own_block) as own:
-        own.write(at, rings.encode_record(record))
+    gated.write(at, rings.encode_record(record))
     spare = memo.ring_next - 1 if again else None
     return replace(memo, ring_next=index + 1, said=said, spare=spare)
 

@@ -206,16 +206,16 @@ class ArrayShell(Copying):
             self.done(effect, SuperblocksWritten(ArrayId(entry.key), entry.stamp, (), ()))
             return
         disks = [(m.device, self.world.disk_of(m.device)) for m in state.writable]
+        if not self.gate_lets_through():
+            failed = tuple((device, GATE_SHUT) for device, _ in disks)
+            self.done(effect, SuperblocksWritten(state.uuid, entry.stamp, (), failed))
+            return
         for _, disk in disks:
             if disk is None or _is_old_copy(disk, effect):
                 continue
             if disk.writes_for(self.host.index) and _takes(disk, state):
                 self.world.check.disk_written(self.host, disk)
                 disk.rings[self.host.node, state.uuid] = entry
-        if not self.gate_lets_through():
-            failed = tuple((device, GATE_SHUT) for device, _ in disks)
-            self.done(effect, SuperblocksWritten(state.uuid, entry.stamp, (), failed))
-            return
         self.torn_if_crashed[entry.key] = [
             disk for _, disk in disks if disk is not None and _takes(disk, state)
         ]
