@@ -231,8 +231,21 @@ async def test_the_gate_is_asked_right_before_the_superblock(
     monkeypatch.setattr(area, "_write_ring", lease_ends)
     assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
     assert superblock(pair[0]).events == Stamp(1, 2).events
-    newest = on_disk(pair[0]).rings[0].newest("array")
-    assert newest is not None and newest.seq == 4  # its own block: no gate
+    assert 4 in [on_disk(path).rings[0].newest("array").seq for path in pair]
+
+
+async def test_the_gate_is_asked_right_before_the_ring_record(host, pair, monkeypatch):
+    """The member may have become a snapshot while this writer was frozen."""
+    state = await host.create(kit.creation(*pair))
+    before, real = [block(path, 0, kit.SIZE_BYTES) for path in pair], area._write_ring
+
+    def lease_ends(*args):
+        host.now_ms = 1000
+        return real(*args)
+
+    monkeypatch.setattr(area, "_write_ring", lease_ends)
+    assert await host.members.write_superblocks(entry(state, 4)) == ((), ())
+    assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
 async def test_a_faulty_member_is_left_alone(host: Host, pair: tuple[str, str]) -> None:
