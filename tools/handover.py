@@ -218,7 +218,7 @@ def _incremental(command: Command) -> bool:
 
 def _is_attached(device: str) -> bool:
     """Whether the device of this kernel's name is in an array of the cluster, gone or not."""
-    return any(f"/dev/{device}" in _members(array) for array in _clusters_arrays())
+    return any(device in _attached(array) for array in _clusters_arrays())
 
 
 # --- arrays on this host ---------------------------------------------------------------------
@@ -275,9 +275,13 @@ def _clusters_arrays() -> list[str]:
 
 
 def _members(kernel: str) -> list[str]:
+    return [f"/dev/{name}" for name in _attached(kernel)]
+
+
+def _attached(kernel: str) -> list[str]:
     names = _names(f"{SYS}/block/{kernel}/md")
     devices = (name.removeprefix("dev-") for name in names if name.startswith("dev-"))
-    return [f"/dev/{member}" for device in devices for member in _past_gates(device)]
+    return [member for device in devices for member in _past_gates(device)]
 
 
 def _past_gates(device: str) -> set[str]:

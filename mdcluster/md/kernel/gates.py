@@ -297,7 +297,8 @@ class Gate:
             event = self.failure.after_probe(_now_ms(), own, is_last=self.is_last(), gone=gone)
             if event is Event.GIVE_UP:
                 log.error("%s has the last copy and is unreachable; I/O fails", self.disk.path)
-            if event is not None:
+            is_early = event is Event.PROBE_ANSWERED and self.phase_age_s < TICK_S
+            if event is not None and not is_early:
                 self.handle(event)
         elif self.phase is Phase.RETRYING:
             done = self._at is Position.RETRY and not self.device.retry_in_flight

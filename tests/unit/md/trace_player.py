@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
 from mdcluster.gate import GateShutError
-from mdcluster.md.driver import ArrayStatus, DriverError, MemberStatus, SyncStep
+from mdcluster.md.driver import ArrayStatus, DriverError, MemberLostError, MemberStatus, SyncStep
 from tests.unit.md.port_suite import (
     ARRAY,
     BLOCK,
@@ -284,7 +284,8 @@ async def _in_words(call: Awaitable[Any]) -> str:
     except GateShutError:
         return "the gate is shut"
     except DriverError as error:
-        return f"refused ({type(error).__name__})"
+        kind = DriverError if isinstance(error, MemberLostError) else type(error)
+        return f"refused ({kind.__name__})"
     except OSError:
         return "an I/O error"
     if isinstance(given, SyncStep):

@@ -113,6 +113,9 @@ class FakeDriver:
             raise self.errors[name]
 
     def __getattr__(self, name: str) -> object:
+        if name == "committed":  # it has no error gates
+            raise AttributeError(name)
+
         async def call(*args: object, **options: object) -> None:
             await self._call(name)
             self.said[name] = args[1:]
@@ -206,9 +209,25 @@ class FakeFencing:
         return Fenced(ask.life, "seen", ask.heard_ms)
 
 
+class FakeGatedDriver(FakeDriver):
+    def committed(self, state):
+        self.calls.append("committed")
+
+    async def release_gates(self, array, devices):
+        await self._call("release_gates")
+
+    async def add_gates(self, array):
+        await self._call("add_gates")
+
+    def unreachable(self):
+        return []
+
+    ungated = unreachable
+
+
 class Rig:
-    def __init__(self) -> None:
-        self.driver = FakeDriver()
+    def __init__(self, driver=None) -> None:
+        self.driver = driver or FakeDriver()
         self.fencing = FakeFencing()
         self.members = FakeMembers()
         self.events: list[Event] = []
@@ -262,6 +281,20 @@ async def rig() -> AsyncIterator[Rig]:
 def apply(seq: int) -> tuple[Apply, Applied]:
     stamp = Stamp(1, seq)
     return Apply(Entry(ARRAY, stamp, STATE)), Applied(ARRAY, stamp, "")
+
+
+async def test_error_gates_close_and_are_released_ahead_of_the_queue():
+    rig = Rig(FakeGatedDriver())
+    let, (first, _), (second, applied) = rig.gate("apply"), apply(2), apply(4)
+    rig.start(first, second)
+    assert rig.driver.calls == ["committed"] * 2
+    rig.start(Unblock(ARRAY, (DEVICE,)))
+    await rig.when(lambda: "release_gates" in rig.driver.calls)
+    assert "unblock" not in rig.driver.calls
+    let.set()
+    await rig.until(applied)
+    assert "add_gates" in rig.driver.calls
+    await rig.executor.close()
 
 
 async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:

@@ -26,7 +26,10 @@ LIMIT_S: Final = 120.0
 
 
 class KernelBench(KernelLab):
-    """The kernel's driver, as a bench for scripts."""
+    """The kernel's driver, as a bench for scripts. Without gates, so that md meets the errors."""
+
+    def __init__(self, disks):
+        super().__init__(disks, None)
 
     async def restart(self, state: ArrayState) -> None:
         await self.driver.close()
