@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from mdcluster.blockdev import attribute
 from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
@@ -210,6 +211,12 @@ class KernelArray:
                 if not self.md.shut and self.md.dir.state == "readonly":
                     self.md.dir.write("array_state", "active")
         self.md.thread = self.md.find_thread()
+        if not self.md.read_only and self.md.dir.state == "broken":
+            log.error(
+                "array %s: md still refuses writes because of an earlier failure of its last "
+                "member; reboot this host",
+                self.md.name,
+            )
         self._link()
         self._keep_open()
 
@@ -335,6 +342,12 @@ class KernelArray:
         for member in self.table.members.values():
             if member.gate:
                 member.gate.pause(on)
+
+    @property
+    def stays_broken(self) -> bool:
+        """Whether md would refuse writes for good after losing its last member: newer kernels keep
+        a stopped array with its flags, and reuse it (md_clean of drivers/md/md.c, MD_BROKEN)."""
+        return attribute(self._parameters, "legacy_async_del_gendisk") == "Y"
 
     def cut_off(self) -> bool:
         """Make all further I/O fail, so that its users can let go of it. False while a write is

@@ -290,7 +290,7 @@ class KernelDriver:
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
         """With force: new writes are suspended, and once those under way have ended, all I/O
-        fails. The array is stopped when its users have closed it."""
+        fails, if this kernel allows that. The array is stopped when its users have closed it."""
         running = self._of(array)
         target = running.array
         if not force and target.table.held_by_failure():
@@ -303,7 +303,7 @@ class KernelDriver:
             await self._hold_for_good(running)
         again_s = STOP_AGAIN_S
         stop = partial(self._stop, running, 0 if force else self._patience_s)
-        cut_off = target.md.read_only or target.md.shut
+        cut_off = target.md.read_only or target.md.shut or target.stays_broken
         while True:
             try:
                 clean = await self._run(target, stop)
@@ -314,7 +314,8 @@ class KernelDriver:
                 if again_s == STOP_AGAIN_S:
                     await self._block_reads_for_good(target)
                     log.warning(
-                        "%s; its I/O will fail, and it will be stopped once it is closed", error
+                        "%s; its I/O fails or waits, and it will be stopped once it is closed",
+                        error,
                     )
                 cut_off = cut_off or await self._cut_off(running)
                 await asyncio.sleep(again_s)  # the kernel logs each attempt

@@ -297,9 +297,10 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     assert not half_done.done()
     lab.disks.heal()
     await half_done
-    with pytest.raises(OSError):
-        while True:  # those that succeed before the cut reach both members
-            await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
+    if not lab.driver._arrays[ARRAY].array.stays_broken:
+        with pytest.raises(OSError):
+            while True:  # those that succeed before the cut reach both members
+                await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
     os.close(user)
     await stopping
     first, second = (lab.data_of(member(n).device) for n in (0, 1))
