@@ -410,7 +410,9 @@ class KernelDriver:
             target.blocked.add_failed(failed)
         hasten = partial(target.failures.hasten, failed, free=free)
         key = f"hasten {target.md.dir.name}"
-        if not self._workers.is_late(key):  # else the one before is still at it
+        if self._workers.is_late(key):  # the call before does not know of later failures
+            target.failures.release_awaited_gates(failed, free=free)
+        else:
             await self._workers.run(key, self._hold_deadline_ms, hasten)
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:

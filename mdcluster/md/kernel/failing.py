@@ -145,9 +145,7 @@ class Failures:
         members = [m for m in self.table.members.values() if m.device in failed]
         gated = [m for m in members if m.gate and _may_release(m.gate, everywhere=free)]
         if self.blocked.md_waits:  # `faulty` would block writes until md's lock is free
-            for member in gated:
-                assert member.gate is not None
-                member.gate.release()
+            self.release_awaited_gates(failed, free=free)
             if free or gated:
                 self.blocked.release(failed)
             return
@@ -156,6 +154,13 @@ class Failures:
                 self._release_early(member)
             elif member.failed and not member.held_at_gate and self._is_waited_for(member):
                 self.md.set_faulty(member.md_number)
+
+    def release_awaited_gates(self, failed: frozenset[DeviceId], *, free: bool) -> None:
+        """Release these members' gates if md waits under its lock for their I/O. Never waits."""
+        for member in list(self.table.members.values()) if self.blocked.md_waits else ():
+            gate = member.gate
+            if gate and member.device in failed and _may_release(gate, everywhere=free):
+                gate.release()
 
     def _release_early(self, member: Attached) -> None:
         """A step ahead of `unblock` waits for I/O that the gate holds."""
