@@ -226,6 +226,7 @@ class ArrayState:
     exclusive: bool = added(False, since=4)  # runs only where it was activated
     repair_sectors: int | None = added(None, since=5)  # a crash has made a repair due from here on
     block_bytes: int = added(512, since=5)  # logical block size, whichever members are left
+    forced_at: Stamp = added(ZERO, since=5)  # a forced start that some member may not show yet
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

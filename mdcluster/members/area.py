@@ -170,7 +170,7 @@ def release_member(path: str, member: Member, writing: Writing, check: Check) ->
     standing = prove(path, array, device)
     check()
     with DeviceWriter(path, check) as gated:
-        if standing.superblock is None or standing.superblock.guarded:
+        if standing.superblock is None or standing.guarded:
             refuse_fork(path, standing.superblock, writing.entry)
             _refuse_older(path, standing.superblock, writing)
             plain = project(state, state.released_at, member, writing.now_s, owned=False)
@@ -241,7 +241,7 @@ def _prove(path: str, member: Member, writing: Writing) -> Standing:
 
 
 def _is_plain(standing: Standing) -> bool:
-    return standing.superblock is not None and not standing.superblock.guarded
+    return standing.superblock is not None and not standing.guarded
 
 
 def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) -> None:

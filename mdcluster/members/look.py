@@ -20,6 +20,7 @@ from mdcluster.members.nonceblock import (
     read_nonce,
     was_used_since,
 )
+from mdcluster.members.proof import is_late_release
 from mdcluster.members.signatures import contents, witness_id
 from mdcluster.metadata.cluster_area import Header
 from mdcluster.metadata.device import DeviceReader
@@ -64,6 +65,7 @@ class Look:
     block_bytes: int = 512
     other_cluster: str = ""
     witness: str = ""  # its ID, if it is a quorum disk
+    late_release: bool = False  # its superblock is plain only because of a late write
     device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -93,7 +95,7 @@ class Look:
     @property
     def plain(self) -> str:
         """Why its plain superblock makes it no member of the cluster ('' if it is none)."""
-        if self.superblock is None or self.superblock.guarded:
+        if self.superblock is None or self.superblock.guarded or self.late_release:
             return ""
         return plain_problem(self.nonce if self._marked_as_itself else None, self.used_since)
 
@@ -120,7 +122,7 @@ class Look:
         found: Header | Nonce | None = self.header or self.nonce
         if self.superblock is not None:
             ids = self.superblock.set_uuid, self.superblock.device_uuid
-            return _ids(*ids) if self.superblock.guarded else None
+            return _ids(*ids) if self.superblock.guarded or self.late_release else None
         if isinstance(found, Nonce):
             return _ids(found.array, found.device)
         return _ids(found.array_uuid, found.device_uuid) if found is not None else None
@@ -180,6 +182,7 @@ def look(path: str, *, probe: bool = True) -> Look:
         foreign,
         block_bytes=block_bytes,
         witness=witness,
+        late_release=is_late_release(path, member.superblock, member.header),
     )
 
 

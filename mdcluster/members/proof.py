@@ -23,6 +23,8 @@ class Standing:
     has_nonce: bool
     plain: str = ""
     """Why its plain superblock makes it none of the cluster's ('' if it does not, or is none)."""
+    guarded: bool = False
+    """The superblock has the guard bit, or has lost it only to a late write."""
 
 
 def prove(path: str, array: UUID, device: UUID) -> Standing:
@@ -56,8 +58,22 @@ def prove(path: str, array: UUID, device: UUID) -> Standing:
         )
     if superblock is None or not ours:
         return Standing(None, header, nonce is not None)
-    plain = "" if superblock.guarded else plain_problem(nonce, used_since)
-    return Standing(superblock, header, nonce is not None, plain)
+    guarded = superblock.guarded or is_late_release(path, superblock, header)
+    plain = "" if guarded else plain_problem(nonce, used_since)
+    return Standing(superblock, header, nonce is not None, plain, guarded)
+
+
+def is_late_release(path: str, superblock: Superblock | None, header: Header | None) -> bool:
+    """Whether a frozen writer's --release made the superblock plain after a later --adopt.
+
+    An adoption empties the rings, so only then is every commit in them newer than the superblock.
+    """
+    if superblock is None or superblock.guarded or header is None:
+        return False
+    if not _is(header.array_uuid, header.device_uuid, superblock.set_uuid, superblock.device_uuid):
+        return False
+    commits = [one.at for ring in read_member(path).rings for one in ring.records_of("array")]
+    return bool(commits) and min(commits) > (superblock.term, superblock.seq)
 
 
 def refuse_newer(problems: Iterable[MetadataError]) -> None:

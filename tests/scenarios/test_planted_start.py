@@ -1,9 +1,11 @@
-"""The simulator never forces a start or lists members, so a scenario has to catch these bugs."""
+"""Planted bugs in the start of an array, each caught by a scenario."""
 
 from pathlib import Path
 
 import pytest
 
+from mdcluster.core.leader.commits import Commits
+from mdcluster.core.model import ZERO
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -13,3 +15,9 @@ def test_planted_bug_is_caught(rule, nothing, monkeypatch):
     monkeypatch.setattr(f"mdcluster.core.leader.preparing.{rule}", lambda *_: nothing)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("start-unlisted.txt")).run()
+
+
+def test_force_that_is_not_stored_is_caught(monkeypatch):
+    monkeypatch.setattr(Commits, "_forced_at", lambda *_: ZERO)
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("force-outlasts-writer.txt")).run()

@@ -15,7 +15,6 @@ class Assembler:
     def __init__(self, world):
         self.world = world
         self._newer = {}  # by path: the real contents of a disk that was rolled back
-        self._forced = []  # old copies that a commit took into use, each with that commit
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -97,7 +96,6 @@ class Assembler:
                 del self._newer[path]
             elif member in entry.state.in_sync and entry.state.running:
                 self._check_forced(entry, member, earlier)
-                self._forced.append((disk, member.device, entry))
                 disk.rolled_back = False
                 del self._newer[path]
 
@@ -113,26 +111,12 @@ class Assembler:
 
     def heal(self):
         """An old copy that the array still waits for is exchanged for the real disk."""
-        if all(wish.settled for wish in self.world.workload.wishes.values()):
-            self._repeat_interrupted_starts()
         for path, (uuid, newer, _) in list(self._newer.items()):
             disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
             if state.member(newer.device) in state.in_sync and not state.running:
                 _overwrite(disk, newer)
                 disk.rolled_back = False
                 del self._newer[path]
-
-    def _repeat_interrupted_starts(self):
-        """--force ends with its writer: if that wrote no superblock, the command is given again."""
-        for disk, device, entry in self._forced:
-            state = self.world.array(entry.key)
-            unwritten = disk.device == device and disk.newest < entry.stamp
-            if unwritten and state.active and state.member(device) in state.in_sync:
-                self.world.load["forced starts repeated"] += 1
-                if state.running:
-                    self.world.workload.wish(StopArray(state.uuid))
-                else:
-                    self._start(state, force=True)
 
 
 def _overwrite(disk, image):

@@ -105,9 +105,16 @@ class Disk:
         self.device, self.nonce, self.superblock, self.torn = None, b"", None, False
         self.before_nonce = None
 
+    def is_late_release(self, entry: Entry) -> bool:
+        """As mdcluster.members.proof: it has been adopted again, so the member stays ours."""
+        commits = [one.stamp for one in self.rings.values() if one.key == entry.key]
+        return bool(commits) and min(commits) > entry.state.released_at
+
     def write_superblock(self, entry: Entry) -> None:
         self.superblock, self.torn, self.before_nonce = entry, False, None
-        self.plain = isinstance(entry.state, ArrayState) and entry.state.released
+        self.plain = entry.state.released and not self.is_late_release(entry)
+        if self.plain:
+            self.rings = {}
         self.native_events = 0
         if isinstance(entry.state, ArrayState) and entry.state.released:
             self.superblock = replace(entry, stamp=entry.state.released_at)

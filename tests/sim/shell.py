@@ -215,7 +215,8 @@ class ArrayShell(Copying):
                 continue
             if disk.writes_for(self.host.index) and _takes(disk, state):
                 self.world.check.disk_written(self.host, disk)
-                disk.rings[self.host.node, state.uuid] = entry
+                if not state.released:
+                    disk.rings[self.host.node, state.uuid] = entry
         self.torn_if_crashed[entry.key] = [
             disk for _, disk in disks if disk is not None and _takes(disk, state)
         ]

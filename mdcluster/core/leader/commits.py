@@ -327,8 +327,16 @@ class Commits:
         stamp = self._ledger.stamp(track.key).next(self._ledger.term)
         if isinstance(result, ArrayState) and result.released:
             result = replace(result, released_at=stamp)
+        if isinstance(result, ArrayState) and (ask.force or result.forced_at != ZERO):
+            result = replace(result, forced_at=self._forced_at(result, ask, stamp))
         self._replicate(track, Entry(track.key, stamp, result, recent), before, ask)
         return True
+
+    def _forced_at(self, state: ArrayState, ask: Ask, stamp: Stamp) -> Stamp:
+        """A forced start stays on record until every member shows it."""
+        if _is_forced_start(ask) and self._ledger.cluster.level >= 5:
+            return stamp
+        return state.forced_at if self._ledger.projected_at(state.uuid) < state.forced_at else ZERO
 
     def _heritage(self, change: Change) -> tuple[str, ...]:
         """What a forgotten array leaves behind: who was told that it is done may ask again."""
@@ -467,15 +475,9 @@ class Commits:
         if self._election.may_open_gate and self._election.has_lease and not track.writing:
             track.writing = True
             projected = self._ledger.projected.get(track.key, ZERO)
-            if self._takes_old_copies(track):
+            if _takes_old_copies(track, projected):
                 projected = ZERO
             self._env.emit(WriteSuperblocks(track.entry, projected))
-
-    @staticmethod
-    def _takes_old_copies(track: Track) -> bool:
-        """Whether the commit is an administrator's --assemble --force."""
-        ask = track.open[-1].ask if track.open else None
-        return ask is not None and ask.force and isinstance(ask.change, StartArray)
 
     def gate_opened(self) -> None:
         """Whatever waited for the gate goes on."""
@@ -706,6 +708,19 @@ class Commits:
                 self._send_apply(track, node)
             if track.released == track.committed.stamp != confirmed.get(track.key):
                 self._send_release(track, node)
+
+
+def _is_forced_start(ask: Ask | None) -> bool:
+    return ask is not None and ask.force and isinstance(ask.change, StartArray)
+
+
+def _takes_old_copies(track: Track, projected: Stamp) -> bool:
+    """Whether an --assemble --force has yet to reach the members. Below feature level 5 it is not
+    stored, so it covers only its own commit."""
+    state = state_of(track)
+    if isinstance(state, ArrayState) and projected < state.forced_at:
+        return True
+    return bool(track.open) and _is_forced_start(track.open[-1].ask)
 
 
 def _commits_next(track: Track) -> bool:

@@ -534,6 +534,41 @@ async def test_release_goes_on_in_the_middle(array: PlainArray, tmp_path: Path) 
     assert on_disk(array.paths[1]).superblock is not None
 
 
+@pytest.mark.parametrize("then", ["commit", "release"])
+async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp_path, then):
+    """Its writer was frozen between the check of its lease and the write."""
+    host = Host(tmp_path)
+    await host.members.write_superblocks(given_back(await taken(host, adopt(array.paths))))
+    late = [data[sb.SUPER_OFFSET_BYTES :][: sb.BLOCK] for data in whole(array.paths)]
+    made = replace(await take(host, adopt(array.paths)), stamp=Stamp(2, 2))
+    await host.members.write_superblocks(made)
+    for path, data in zip(array.paths, late, strict=True):
+        plain.patch(path, sb.SUPER_OFFSET_BYTES, data)
+    assert guarded(array) == [False, False]
+
+    second = Host(tmp_path, 1)
+    second.knows(made)
+    found = await second.members.prepare([Claim(m.device, "", b"") for m in made.state.members])
+    assert (found.problem, found.missing) == ("", ())
+    stamp = Stamp(3, 2)
+    newer = replace(made, stamp=stamp) if then == "commit" else given_back(made, stamp)
+    written, failed = await second.members.write_superblocks(newer, made.stamp)
+    assert (len(written), failed) == (2, ())
+    assert guarded(array) == 2 * [then == "commit"]
+    assert [on_disk(path).superblock.events for path in array.paths] == 2 * [stamp.events]
+
+
+async def test_an_interrupted_release_is_not_taken_for_a_late_one(array, tmp_path):
+    host = Host(tmp_path)
+    made = await taken(host, adopt(array.paths))
+    for index in (0, 1):  # plain, with the cluster area still there
+        array.change(index, lambda one: replace(one, events=Stamp(1, 4).events))
+    before = whole(array.paths)
+    written, failed = await Host(tmp_path, 1).members.write_superblocks(entry(made.state, term=3))
+    assert (written, len(failed)) == ((), 2)
+    assert whole(array.paths) == before
+
+
 async def test_the_gate_is_asked(array: PlainArray, tmp_path: Path) -> None:
     host = Host(tmp_path)
     made = await taken(host, adopt(array.paths))
