@@ -11,6 +11,7 @@ another hash seed, and the trace hashes are compared.
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import random
 import subprocess
@@ -154,6 +155,8 @@ def replay(seed: int, *, everything: bool) -> int:
 
 
 def many(seeds: list[int], jobs: int) -> int:
+    gc.freeze()
+    gc.set_threshold(100_000)  # with the default, collecting takes a fifth of the time
     began_s = time.monotonic()
     results = []
     for result in run_all(seeds, jobs):
