@@ -7,6 +7,8 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.blocks import spread
+from tests.vm.cluster import gates
+from tests.vm.cluster.harness import LIMIT_S
 from tests.vm.cluster.multipath import PORTALS, MultipathCluster
 from tests.vm.cluster.proof import BLOCKS, Proof
 from tests.vm.conftest import SEED
@@ -29,6 +31,16 @@ def cluster(lab: Lab) -> Iterator[MultipathCluster]:
     print(made.logs(60), made.path_logs())
 
 
+def assert_multipathd_leaves_gates_alone(node):
+    """The second command is what multipathd does to its own maps when it stops."""
+    tables = f"dmsetup table | grep {gates.GATE_PREFIX}"
+    before = node.run(tables).out
+    node.run("multipathd reconfigure; multipathd disablequeueing maps", timeout_s=LIMIT_S)
+    assert sorted(node.run("multipathd show maps raw format %n").lines) == ["d1", "d2"]
+    node.run("multipathd restorequeueing maps")
+    assert node.run(tables).out == before and before.count("queue_if_no_path") == 2
+
+
 def test_one_path_then_a_whole_box(cluster: MultipathCluster) -> None:
     proof = Proof(cluster.lab, cluster, random.Random(SEED))
     cluster.lab.each(cluster.log_in)
@@ -39,6 +51,8 @@ def test_one_path_then_a_whole_box(cluster: MultipathCluster) -> None:
     )
     cluster.create("data", "d1", "d2", options="--assume-clean")
     proof.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
+
+    assert_multipathd_leaves_gates_alone(cluster.lab["node1"])
 
     with proof.load(pause_ms=100) as load:
         load.progress()

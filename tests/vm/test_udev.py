@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+from tests.vm.cluster import gates
+from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.lab import Disk, Lab
 
 RULES = Path(__file__).parents[2] / "daemon/udev/63-mdcluster.rules"
@@ -40,3 +42,37 @@ def test_arrays_of_the_cluster_are_called_by_their_names(lab: Lab) -> None:
     node.run("for a in md0 md_data md_7; do echo clear > /sys/block/$a/md/array_state; done")
     node.run("udevadm settle --timeout=60; rm /dev/md/7")
     assert not node.run("ls /dev/md").out.split()
+
+
+def test_udev_and_lvm_leave_error_gates_alone(lab):
+    """Any read of a closed gate would hang."""
+    node, cluster = lab["node1"], VmCluster(lab, "")
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+    node.run("vgcreate vg /dev/md/data && lvcreate -n lv -L 8M vg", timeout_s=LIMIT_S)
+    names = gates.existing(node)
+    assert len(names) == 4
+
+    listed = node.run("vgchange -an && pvs --all --noheadings -o pv_name", timeout_s=LIMIT_S)
+    assert "/dev/md" in listed.out and "gate" not in listed.out + listed.err
+    assert gates.existing(node) == names
+    assert not node.run("find /dev/mapper /dev/disk /dev/mdcluster -name '*gate*' || true").out
+
+    cluster.freeze("node1")
+    node.disks["d2"].fail()
+    writer = node.spawn("dd", "dd if=/dev/zero of=/dev/md/data seek=99 bs=4k count=1 oflag=direct")
+    cluster.until(lambda: gates.is_closed(node, "d2"), "the gate closes")
+    number = node.run(
+        ["dmsetup", "info", "-co", "minor", "--noheadings", gates.gate_name(node, "d2")]
+    )
+    gate = f"/dev/dm-{number.out.strip()}"
+    for action in ("add", "change"):
+        node.run(f"udevadm trigger --settle --action={action} {gate}")
+    assert "ID_FS_TYPE" not in node.run(f"udevadm info {gate}").out
+    assert node.run(f"pvs {gate}", check=False).rc == 5  # it ends, and refuses the device
+    assert gates.is_closed(node, "d2") and writer.poll(0) is None
+
+    node.disks["d2"].heal()
+    node.run(f"kill -CONT {cluster.daemons['node1'].pid}")
+    assert writer.wait(LIMIT_S) == 0
+    assert cluster.stop("node1") == 0

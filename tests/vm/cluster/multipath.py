@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from itertools import pairwise
 
+from tests.vm.cluster.gates import GATE_PREFIX
 from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.lab import Guest, Lab
@@ -95,7 +96,8 @@ class MultipathCluster(VmCluster):
 
         def active(guest: Guest) -> dict[str, int]:
             lines = guest.run("sleep 0.5; dmsetup status --target multipath").out.splitlines()
-            return {line.split(":")[0]: _active_paths(line.split()) for line in lines}
+            maps = (line for line in lines if not line.startswith(GATE_PREFIX))
+            return {line.split(":")[0]: _active_paths(line.split()) for line in maps}
 
         return self.until(
             lambda: all(active(guest) == wanted for guest in self.lab.guests), f"paths {wanted}"

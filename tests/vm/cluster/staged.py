@@ -48,4 +48,6 @@ class StagedFault:
         return int(reads), int(writes)
 
     def heal(self):
+        """A stage that stayed suspended would hang the daemon's scan for members."""
+        self._guest.run("dmsetup resume first second")
         self._disk.heal()
