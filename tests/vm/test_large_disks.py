@@ -33,7 +33,7 @@ def on_disk(lab: Lab, disk: str, at_bytes: int, new: bytes = b"") -> bytes:
 def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> None:
     """For a member that is added again, and for a host that dies."""
     lab.reset()
-    cluster = VmCluster(lab, "")
+    cluster = VmCluster(lab, "[resync]\nrepair_after_crash = false\n")  # it would read it all
     writer = cluster.start_all()
     one, other = (guest for guest in lab.guests if guest.name != writer)
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")

@@ -26,12 +26,17 @@ from mdcluster.md.kernel import watch as kernel_watch
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached, status_of
 from mdcluster.md.kernel.bits import OwnSlot
+from mdcluster.md.kernel.driver import KernelDriver, _Running
+from mdcluster.md.kernel.failure import Event as GateEvent
+from mdcluster.md.kernel.failure import GatePolicy, Phase, Position
+from mdcluster.md.kernel.gates import Disk, Gate
 from mdcluster.md.kernel.notes import Notes, read_notes
 from mdcluster.md.kernel.state import ArrayDevice
 from mdcluster.md.kernel.sync import KernelSync
 from mdcluster.md.kernel.sysfs import MemberDir
 from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.kernel.watch import Watch
+from mdcluster.workers import AccessLateError
 from tests.unit.md.port_suite import (
     ARRAY,
     CHUNK_SECTORS,
@@ -733,6 +738,26 @@ async def test_hasten_lets_go_what_the_last_copy_and_a_recovering_member_refused
             hastened = others.submit(found.failures.hasten, frozenset([device(1)]), free=True)
             await until(lambda: found.md.dir.state == "active")
         hastened.result(PATIENCE_S)
+
+
+async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_path):
+    """Linux 6.1 waits under md's lock for the I/O at the gate, and that call waits for md."""
+    found, md_returns = md.running(tmp_path), Event()
+    gate = Gate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), Position.CLOSED)
+    gate.tend = lambda: None
+    gate.handle(GateEvent.COMMITTED_FAULTY)
+    found.table.members[device(1)].gate = gate
+    found.blocked.release = lambda _: md_returns.wait(PATIENCE_S)
+    driver = KernelDriver(lambda: None, hold_deadline_ms=10, notes_dir=tmp_path, root=tmp_path)
+    driver._arrays[ARRAY] = _Running(found, Watch(found, lambda *_: None))
+    with found.blocked.md_waiting():
+        with pytest.raises(AccessLateError):
+            await driver.hasten(ARRAY, [], free=True)
+        assert gate.phase is Phase.ISOLATED
+        await driver.hasten(ARRAY, [device(1)], free=True)
+    md_returns.set()
+    assert gate.phase is Phase.RELEASED
+    gate.device.fail_io.assert_called_once()
 
 
 def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
