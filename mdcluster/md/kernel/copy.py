@@ -7,7 +7,7 @@ from typing import Final
 
 from mdcluster.core.model import LOOKING, SyncKind
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.attached import Attached
+from mdcluster.md.kernel.attached import Attached, flush
 from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.raid import Piece, differing_sectors
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
@@ -108,7 +108,13 @@ def _rescue(
         raise RefusedError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = [(lo - shift, hi - shift) for lo, hi in refused_ranges(mirror)]
     for lo, hi in _outside(span, refused + member.rescued):
-        _write(member, lo, _read(mirror, lo + shift, hi - lo), lambda: None)
+        data = _read(mirror, lo + shift, hi - lo)
+        try:
+            _write(member, lo, data, lambda: None)
+        except RefusedError:
+            # The mirror may have refused it too: new kernels record nothing for a faulty member.
+            if _read(member, lo, hi - lo) != data or flush(member.path, member.number):
+                raise
         member.rescued.append((lo, hi))
 
 

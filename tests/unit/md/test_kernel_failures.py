@@ -5,6 +5,7 @@ import os
 import shutil
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -814,6 +815,23 @@ def test_single_sectors_are_rescued_also_by_the_next_daemon(md, tmp_path, monkey
     found.blocked.complete(found.table.members[device(1)], [(start + 3, 2)])
     data = (tmp_path / "1").read_bytes()[start * SECTOR :: SECTOR]
     assert list(data[:6]) == [1, 1, 1, 0, 0, 1]
+
+
+@pytest.mark.parametrize("mirror_took_it", [False, True])
+def test_a_refused_rescue_is_needless_if_the_copies_are_equal(
+    md, tmp_path, monkeypatch, mirror_took_it
+):
+    found, start = md.running(tmp_path), DATA_OFFSET_SECTORS
+    mirror, last = found.table.members.values()
+    for one, fill in ((mirror, mirror_took_it), (last, 0)):
+        one.path = str(tmp_path / one.device)
+        Path(one.path).write_bytes(bytes([fill]) * (start + 8) * SECTOR)
+    found.table.mark_failed(mirror)
+    refusal = kernel_copy.RefusedError("write error", last)
+    monkeypatch.setattr(kernel_copy, "_write", MagicMock(side_effect=refusal))
+    with suppress(kernel_copy.RefusedError):
+        kernel_copy.complete(found.table, last, [(start, 8)])
+    assert last.rescued == ([] if mirror_took_it else [(0, 8)])
 
 
 def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path):

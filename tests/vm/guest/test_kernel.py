@@ -567,9 +567,11 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await until(lambda: lab.driver.status(ARRAY).thread_idle)
         await lab.driver.fail(ARRAY, mirror)
         await lab.driver.unblock(ARRAY, mirror)
-        await lab.driver.unblock(ARRAY, last)
-        await lab.driver.activate(ARRAY)
-        await until(write.done)
+        async with asyncio.timeout(PATIENCE_S):
+            while not write.done():  # behind a gate, md sees the last copy's error later
+                await lab.driver.unblock(ARRAY, last)
+                await lab.driver.activate(ARRAY)
+                await asyncio.wait([write], timeout=0.5)
         assert isinstance(write.exception(), OSError)
 
     async def test_a_member_that_stays_gets_what_it_refused_while_a_hold_is_moved(
