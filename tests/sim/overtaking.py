@@ -26,9 +26,19 @@ class Overtaking:
             leg.disk.bits[array.slot] &= ~bits
         self.world.load["bits overtaken"] += 1
         for block in range(BLOCKS):
-            if bits >> block & 1 and len({x.disk.data[block] for x in array.holders(block)}) > 1:
+            if (
+                bits >> block & 1
+                and len({x.disk.data[block] for x in self._copies(array, block)}) > 1
+            ):
                 self._unequal.setdefault((array.uuid, array.host.life), set()).add(block)
                 self.world.load["blocks unequal without a bit"] += 1
+
+    @staticmethod
+    def _copies(array, block):
+        """With a member that md has dropped by itself: for the cluster it is still in sync."""
+        in_sync, roles = {m.device for m in array.state.in_sync}, array.layout.roles[block]
+        dropped = [x for x in array.legs if x.faulty and x.device in in_sync and x.role in roles]
+        return array.holders(block) + dropped
 
     def committed(self, state):
         if not isinstance(state, ArrayState):

@@ -13,6 +13,7 @@ from tests.sim.disks import EVERY_HOST
 from tests.sim.faults import SECOND_US
 from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import Weather
+from tests.sim.overtaking import Overtaking
 from tests.sim.planted import Planted, planted
 from tests.sim.scenes import _both_ways, _others, _writer, mix_of
 from tests.sim.shell import ArrayShell
@@ -173,7 +174,37 @@ def always(value):
     return property(lambda self: value, lambda self, _: None)
 
 
+def crash_after_md_dropped_a_member(run):
+    """No daemon runs. A write fails on one member, then a read, and the host loses its power."""
+    world, uuid = run.world, run.world.workload.arrays[0]
+    host, disk = world.hosts[0], next(iter(world.disks.values()))
+    for one in world.hosts:
+        one.crash()
+    disk.bad_writes.add(host.index)
+
+    def crash():
+        array = host.md.arrays[uuid]
+        if array.held:
+            array.set_faulty(array.leg(disk.device))
+            host.crash(power=True)
+            world.workload.io_until_us = 0
+        elif run.trouble:
+            world.after_us(1_000, crash)
+
+    crash()
+
+
 REVERTED = {
+    "lost_bit_of_a_dropped_member_is_not_noted": Planted(
+        ((Overtaking, "_copies", staticmethod(MdArray.holders)),),
+        mix_of(
+            crash_after_md_dropped_a_member,
+            assume_clean=True,
+            overtaking=True,
+            quirks=Quirks(kernel_md=True, outlives=True),
+        ),
+        "differs with no bit set",
+    ),
     "new_voter_is_never_elected": Planted(
         ((Election, "_note_shown", lambda *_: None),),
         mix_of(voter_misses_an_admission, trouble_us=3 * SECOND_US, quiet_us=10 * SECOND_US),
