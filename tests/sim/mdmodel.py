@@ -120,6 +120,7 @@ class MdArray:
         self.held: list[Write] = []
         self.waiting: list[Write] = []
         self.drained: list[Callable[[], None]] = []
+        self.idle: list[Callable[[], None]] = []
         self.sync: Sync | None = None
         self.sync_bits = 0  # to be copied by a pass of this host
         self.degraded_bits = 0  # md: NEEDED, written while not complete, or failed
@@ -291,7 +292,15 @@ class MdArray:
             for leg in self.holders(write.block)
         )
 
+    def when_idle(self, call: Callable[[], None]) -> None:
+        """Once nothing is in flight. Unlike a hold, a stop does not wait for held writes."""
+        self.idle.append(call)
+
     def _drain(self) -> None:
+        if self.idle and not self.in_flight:
+            idle, self.idle = self.idle, []
+            for call in idle:
+                call()
         if self.drained and not self._drains:
             drained, self.drained = self.drained, []
             for call in drained:

@@ -125,6 +125,7 @@ class ArrayShell(Copying):
                 self._stop_array(array)
             array.closing = False
             array.drained.clear()  # nobody waits for it any more
+            array.idle.clear()
             array.resubmit()
         for disk in [disk for disks in self.torn_if_crashed.values() for disk in disks]:
             if self.world.rng.random() < 0.3:
@@ -530,7 +531,7 @@ class ArrayShell(Copying):
             self.host.later(1000, again, effect)
             return True
         if array.in_flight:
-            array.drained.append(lambda: again(effect))
+            array.when_idle(lambda: again(effect))
         return bool(array.in_flight)
 
     def _stop_array(self, array: MdArray) -> None:
