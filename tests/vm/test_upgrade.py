@@ -64,6 +64,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
         for array in ("files", "data"):
             cluster.until_running(array, *old)
         load.progress()
+        assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}, cluster.logs(200)
 
     for guest in lab.guests:
         cluster.configure(guest, timing=TIMING)
