@@ -62,6 +62,7 @@ from mdcluster.fence.process import ProcessLock, alone
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
 from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md.gated import GATES_LEVEL, GatedDriver
 from mdcluster.md.open import may_lose_bits, open_md
 from mdcluster.members import Members
 from mdcluster.members.ownership import Ownership
@@ -261,6 +262,8 @@ class Service:
         if self._settings.policy.auto_re_add:
             node.keeper.re_adder.delay_ms = self._settings.policy.re_add_delay_ms
         settings = with_live_timing(settings, node)
+        if isinstance(driver, GatedDriver):
+            driver.postpone_gates(until=lambda: node.ledger.cluster.level >= GATES_LEVEL)
         members = Members(
             me.node,
             gate,

@@ -1,15 +1,21 @@
 """The extension of the md port for a driver with error gates (docs/adr/0026-error-gates.md)."""
 
-from collections.abc import Iterable
-from typing import Protocol, runtime_checkable
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol, runtime_checkable
 
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId
+
+GATES_LEVEL: Final = 5
+"""Below this feature level a node may still go back to a release that knows no gates."""
 
 
 @runtime_checkable
 class GatedDriver(Protocol):
     """A gate holds a member's I/O, and md may wait for that I/O in any call of the port. So these
     calls go ahead of whatever is under way in the array."""
+
+    def postpone_gates(self, until: Callable[[], bool]) -> None:
+        """Attach members without gates until this is true. It is called from any thread."""
 
     def committed(self, state: ArrayState) -> None:
         """A state is about to be applied: start no more I/O on members that it drops. Never waits.

@@ -16,5 +16,5 @@ def gate_waits(driver: GatedDriver, states: Iterable[ArrayState], node: str) -> 
         yield Waiting(names.get(array, array), text, 0, Cause.PATH.value, (device,), ends)
     for array, device in driver.ungated():
         text = f"{device} has no error gate on {node}, so a path failure can lose writes"
-        ends = "the array is writable and in sync, and the member has a working mirror"
+        ends = "all nodes are upgraded, the array is writable and in sync, and a mirror works"
         yield Waiting(names.get(array, array), text, 0, Cause.UNGATED.value, (device,), ends)

@@ -82,6 +82,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
         install("node1", ["python"], writer="node3")
+        assert not gates.existing(first), "the previous version could not take them over"
         install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")

@@ -376,6 +376,9 @@ class KernelDriver:
 
     # --- members -------------------------------------------------------------------------------
 
+    def postpone_gates(self, until: Callable[[], bool]) -> None:
+        self._gates.may_create = until
+
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
             running.array.failures.committed(state)
@@ -429,7 +432,7 @@ class KernelDriver:
     async def add_gates(self, array: ArrayId) -> None:
         running = self._of(array)
         target = running.array
-        for member in target.table.ungated:
+        for member in target.table.ungated if self._gates.may_create() else ():
             busy = running.sync or target.table.recovering or target.table.in_outage
             if busy or running.paused or target.md.shut or not target.admission.activated:
                 return

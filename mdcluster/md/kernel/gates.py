@@ -328,6 +328,7 @@ class Gates:
 
     def __init__(self, policy: GatePolicy, *, enabled: bool = True) -> None:
         self.policy, self.enabled = policy, enabled
+        self.may_create: Callable[[], bool] = lambda: True
         self._gates: dict[tuple[int, int], Gate] = {}
         self._lock = threading.Lock()
         self._stop_fd: int | None = None

@@ -59,7 +59,7 @@ class Roles:
         if self.bitmap.slot is not None:
             self.bitmap.slot.lay_out(path)
         member = Attached(entry, path, number, place, good=entry.state is MemberState.IN_SYNC)
-        if self.table.gates is not None and self.table.wants_gates:
+        if self.table.gates and self.table.wants_gates and self.table.gates.may_create():
             for stranger in filter(_is_gate, self.table.strangers):
                 self._expel(stranger)
             member.gate = self.table.gates.create(Disk(path, number))

@@ -30,7 +30,7 @@ from mdcluster.md.kernel.bits import OwnSlot
 from mdcluster.md.kernel.driver import KernelDriver, _Running
 from mdcluster.md.kernel.failure import Event as GateEvent
 from mdcluster.md.kernel.failure import GatePolicy, Phase, Position
-from mdcluster.md.kernel.gates import Disk, Gate
+from mdcluster.md.kernel.gates import Disk, Gate, Gates
 from mdcluster.md.kernel.notes import Notes, read_notes
 from mdcluster.md.kernel.state import ArrayDevice
 from mdcluster.md.kernel.sync import KernelSync
@@ -759,6 +759,19 @@ async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_pa
     md_returns.set()
     assert gate.phase is Phase.RELEASED
     gate.device.fail_io.assert_called_once()
+
+
+async def test_postponed_gates_are_reported_missing_and_added_later(md, tmp_path):
+    found, gates, upgraded = md.running(tmp_path), Gates(GatePolicy()), Event()
+    found.table.gates, found.roles.add_gate, found.admission.activated = gates, MagicMock(), True
+    driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path, gates=gates)
+    driver._arrays[ARRAY] = _Running(found, Watch(found, lambda *_: None))
+    driver.postpone_gates(until=upgraded.is_set)
+    await driver.add_gates(ARRAY)
+    assert len(driver.ungated()) == 2 and not found.roles.add_gate.called
+    upgraded.set()
+    await driver.add_gates(ARRAY)
+    assert found.roles.add_gate.call_count == 2
 
 
 def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, monkeypatch):
