@@ -532,7 +532,7 @@ class MdArray:
 
     def load_bits(self) -> None:
         """At a start, whatever the own slot holds is to be copied."""
-        self.degraded_bits = self.own_bits() if self.bitmap else 0
+        self.sync_bits = self.degraded_bits = self.own_bits() if self.bitmap else 0
 
     def own_bits(self) -> int:
         """The own slot as the union over the members."""

@@ -199,12 +199,8 @@ class World:
         return next((d for d in self.disks.values() if d.device == device), None)
 
     def in_use(self, disk: Disk) -> bool:
-        """Whether the newest state of any array has this disk as a good member."""
-        for state in self.check.newest_arrays():
-            member = state.member(disk.device) if disk.device is not None else None
-            if member is not None and member in state.writable:
-                return True
-        return False
+        """Whether the newest state of any array has this disk as a member, even a faulty one."""
+        return any(state.member(disk.device) for state in self.check.newest_arrays())
 
     def dead(self, life: Life) -> bool:
         """By wall truth: stopped, and nothing it sent can still land."""
