@@ -258,12 +258,10 @@ class Service:
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
         node.env.may_lose_bits = may_lose_bits
-        node.commits.outages.retry_ms = settings.policy.path_retry_ms if md.gated else None
+        _prepare_gates(node, driver, settings.policy.path_retry_ms if md.gated else None)
         if self._settings.policy.auto_re_add:
             node.keeper.re_adder.delay_ms = self._settings.policy.re_add_delay_ms
         settings = with_live_timing(settings, node)
-        if isinstance(driver, GatedDriver):
-            driver.postpone_gates(until=lambda: node.ledger.cluster.level >= GATES_LEVEL)
         members = Members(
             me.node,
             gate,
@@ -662,3 +660,9 @@ def _sync_limits(settings: Settings) -> SyncLimits:
     high = resync.window_max_kib * SECTORS_PER_KIB
     start = min(max(SyncLimits().window_start_sectors, low), high)
     return SyncLimits(low, high, start, resync.speed_max_kib, resync.repair_after_crash)
+
+
+def _prepare_gates(node: Node, driver: MdDriver, retry_ms: int | None) -> None:
+    node.commits.outages.retry_ms = retry_ms
+    if isinstance(driver, GatedDriver):
+        driver.postpone_gates(until=lambda: node.ledger.cluster.level >= GATES_LEVEL)

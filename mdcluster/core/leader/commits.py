@@ -649,7 +649,7 @@ class Commits:
     def _press(self, track: Track) -> None:
         """Remind who has not applied; one that cannot for too long is evicted."""
         oldest = track.open[0]
-        for life in self.applied.missing(track, oldest):
+        for life in self._awaited(track):
             if life.node in self._membership.up or life == self._env.me:
                 self._send_apply(track, life.node)
             late = self.applied.must_go(track, life)
@@ -659,6 +659,11 @@ class Commits:
                 )
             elif late:
                 self._membership.condemn(life)
+
+    def _awaited(self, track: Track) -> list[Life]:
+        """For any open commit: a node that is stuck in the oldest may need the others' answers to
+        the newest before it can go on."""
+        return sorted({life for one in track.open for life in self.applied.missing(track, one)})
 
     def on_restarted(self, life: Life) -> None:
         """The daemon of a life has started again, and knows nothing of what was applied there."""

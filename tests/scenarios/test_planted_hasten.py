@@ -1,0 +1,18 @@
+"""A planted bug in the writer's reminders."""
+
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.leader.commits import Commits
+from tests.scenarios.runner import Runner
+from tests.scenarios.script import ScenarioError
+
+
+def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
+    def oldest_only(self, track):
+        return self.applied.missing(track, track.open[0])
+
+    monkeypatch.setattr(Commits, "_awaited", oldest_only)
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("hasten-ack-lost.txt")).run()
