@@ -101,7 +101,7 @@ class Workload:
         self.dry_runs = False
         self.bitmap = True  # of new arrays
         self.shut: set[ArrayId] = set()  # no write of an application reaches them
-        self.ownerless: dict[ArrayId, set[str]] = {}  # proposals made before it lost its owner
+        self.before_reopening: dict[ArrayId, set[str]] = {}  # proposals made until then
         self.paused: set[ArrayId] = set()  # nothing is copied in them
         self.taken_back: dict[ArrayId, Stamp] = {}  # the last release that an --adopt has ended
 
@@ -223,11 +223,12 @@ class Workload:
         """Count commands and their circumstances. Without an owner, --readonly ends."""
         state, load = entry.state, self.world.load
         if isinstance(state, ArrayState) and state.exclusive and not state.active:
-            self.shut.discard(state.uuid)
-            self.ownerless[state.uuid] = set(self.wishes)
+            self._reopened(state.uuid)
         wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
         if wish is None or (before is not None and before.recent == entry.recent):
             return
+        if wish.answer == "refused" and _opens(wish.change):  # the next writer was asked too
+            self._reopened(wish.change.array)
         verb = type(wish.change).__name__
         load[f"did {verb}"] += 1
         if isinstance(wish.change, StartArray):
@@ -242,11 +243,15 @@ class Workload:
             for feature in filter(beside.get, beside):
                 load[f"did {verb}, {feature}"] += 1
 
+    def _reopened(self, uuid):
+        self.shut.discard(uuid)
+        self.before_reopening[uuid] = set(self.wishes)
+
     def _still_holds(self, wish: Wish, ends: Callable[[Change], bool]) -> bool:
         """Unless somebody has asked for the opposite since, or it may still be done."""
         assert isinstance(wish.change, SetReadonly | SetPaused)
         array, after = wish.change.array, False
-        if ends is _opens and wish.proposal in self.ownerless.get(array, ()):
+        if ends is _opens and wish.proposal in self.before_reopening.get(array, ()):
             return False
         for other in self.wishes.values():
             opposite = ends(other.change) and getattr(other.change, "array", "") == array
