@@ -380,7 +380,7 @@ class Run:
     def change_roles(self) -> None:
         """Some voters, perhaps all but one, are to be spectators; not every node hears of it."""
         if not self.world.check.seen:
-            return  # before the bootstrap: `_other_roles` needs all first voters to be founders
+            return  # the founders are not known yet
         lines = self._other_roles(self._lines(self.mix.hosts))
         self.world.load["roles"] += 1
         for host in self.world.hosts:
@@ -388,9 +388,13 @@ class Run:
                 self.reload(host, lines)
 
     def _other_roles(self, lines: tuple[Line, ...]) -> tuple[Line, ...]:
-        """One of the first voters stays, at least: new ones alone would found another cluster."""
+        """One founder stays, at least: other voters alone would found another cluster."""
         first = [f"n{i}" for i in range(self.mix.hosts)]
         gone = self.rng.sample(first, self.rng.randrange(len(first)))
+        history = self.world.check.cluster_history
+        founders = [voter.name for voter in history[0].voters] if history else first
+        if set(founders) <= set(gone):
+            gone.remove(founders[0])
         return tuple(replace(x, spectator=x.spectator or x.name in gone) for x in lines)
 
     def reload(self, host: Host, lines: tuple[Line, ...]) -> None:
