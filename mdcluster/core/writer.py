@@ -197,8 +197,12 @@ class Writer:
         return keeper.rest(array, rested, idle=True) or self._node.preparing.start(track, ask)
 
     def _rested(self, track: Track, ask: Ask) -> None:
-        """The pass that a change ends copies nothing any more."""
-        if track.ask is ask and not self._node.preparing.start(track, ask):
+        """The pass that a change ends has stopped copying, or a member failure cannot wait."""
+        if track.ask is not ask:
+            return
+        if not self._node.keeper.is_still(ArrayId(track.key)):
+            self._node.commits.round_failed(track, "waiting", "a sync is being paused")
+        elif not self._node.preparing.start(track, ask):
             self._node.commits.round_done(track, ())
 
     def on_everywhere(self, entry: Entry) -> None:

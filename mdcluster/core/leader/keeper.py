@@ -358,6 +358,9 @@ class Keeper:
     def is_idle(self, array: ArrayId) -> bool:
         return array not in self.passes or self.passes[array].idle
 
+    def is_still(self, array: ArrayId) -> bool:
+        return array not in self.passes or self.passes[array].still
+
     def tend_rest(self, array: ArrayId, *, now: bool = False) -> None:
         """Something of the pass has ended; now: its copying may depend on what has to wait."""
         pass_ = self.passes.get(array)

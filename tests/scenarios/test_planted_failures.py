@@ -1,10 +1,11 @@
-"""A planted bug in the writer's reminders."""
+"""Planted bugs in what the writer does around a member failure."""
 
 from pathlib import Path
 
 import pytest
 
 from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.keeper import Keeper
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -16,3 +17,9 @@ def test_reminders_only_for_the_oldest_commit_are_caught(monkeypatch):
     monkeypatch.setattr(Commits, "_awaited", oldest_only)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("hasten-ack-lost.txt")).run()
+
+
+def test_a_change_that_goes_ahead_during_a_copy_is_caught(monkeypatch):
+    monkeypatch.setattr(Keeper, "is_still", lambda *_: True)
+    path = Path(__file__).with_name("pause.txt")
+    assert Runner(path).run() != path.read_text()
