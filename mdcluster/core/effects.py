@@ -116,7 +116,7 @@ class WriteSuperblocks:
 
     A member in sync, or recovered in part, whose newest record is older than `projected` is an
     old copy: it is not written, or it would pass for the real one from then on, but reported as
-    failed.
+    failed. `rules/old_copies.py` has the exception for a forced start.
     A released array's superblocks are plain ones, without the guard bit; its area goes. One
     that is plain already is left alone and counts as written: it is not ours any more.
     """

@@ -227,6 +227,7 @@ class ArrayState:
     repair_sectors: int | None = added(None, since=5)  # a crash has made a repair due from here on
     block_bytes: int = added(512, since=5)  # logical block size, whichever members are left
     forced_at: Stamp = added(ZERO, since=5)  # a forced start that some member may not show yet
+    old_copies: tuple[tuple[DeviceId, Stamp], ...] = added((), since=5)  # which it has accepted
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device

@@ -29,6 +29,7 @@ from mdcluster.core.model import (
     Stamp,
 )
 from mdcluster.core.rules.geometry import array_size_sectors
+from mdcluster.core.rules.old_copies import least_stamp
 from mdcluster.members.errors import (
     AdoptedError,
     MembersError,
@@ -256,12 +257,8 @@ def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) ->
 def _refuse_old_copy(
     path: str, member: Member, superblock: Superblock | None, writing: Writing
 ) -> None:
-    """A late writer may have put an older superblock over a newer one, but no ring of others.
-
-    One that has just begun to recover may not have been written to since it failed.
-    """
-    held = member.state is MemberState.IN_SYNC or member.recovery_sectors > 0
-    least = writing.projected if held else member.left_at
+    """A late writer may have put an older superblock over a newer one, but no ring of others."""
+    least = least_stamp(writing.state, member, writing.projected)
     newest = Stamp.of_events(superblock.events) if superblock is not None else ZERO
     if newest < least:
         newest = max(newest, Stamp(*read_member(path).newest_at))

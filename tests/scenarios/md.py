@@ -21,6 +21,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import end_sectors, survives_without
+from mdcluster.core.rules.old_copies import least_stamp
 from tests.scenarios import words
 from tests.scenarios.script import ScenarioError
 from tests.scenarios.words import MIB
@@ -70,9 +71,10 @@ class Md(Peer):
             return ev.SuperblocksWritten(array, entry.stamp, (), (), problem)
         for member in entry.state.writable if self.gate_open else ():
             disk = self.disk(member.device)
+            least = least_stamp(entry.state, member, effect.projected)
             if not disk.works_for(self.name):
                 failed.append((member.device, Reason(Code.UNAVAILABLE, "I/O error")))
-            elif member.state is MemberState.IN_SYNC and disk.stamp < effect.projected:
+            elif member.state is MemberState.IN_SYNC and disk.stamp < least:
                 failed.append((member.device, "an old copy"))
             elif disk.plain and not disk.nonce and not entry.state.released:
                 failed.append((member.device, "its superblock is plain: it is not ours"))

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.leader.commits import Commits
-from mdcluster.core.model import ZERO
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -18,6 +17,6 @@ def test_planted_bug_is_caught(rule, nothing, monkeypatch):
 
 
 def test_force_that_is_not_stored_is_caught(monkeypatch):
-    monkeypatch.setattr(Commits, "_forced_at", lambda *_: ZERO)
+    monkeypatch.setattr(Commits, "_with_old_copies", lambda _, state, *__: state)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("force-outlasts-writer.txt")).run()

@@ -63,7 +63,8 @@ class Assembler:
         disk, rng = self.world.disks[old.path], self.world.rng
         member = state.member(old.device)
         in_sync = member in state.in_sync and disk.device == old.device and not old.plain
-        if in_sync and not self._newer and self._is_recognisable(state, old):
+        older = old.newest < disk.newest  # a disk that was forced in may show no newer commit yet
+        if in_sync and older and not self._newer and self._is_recognisable(state, old):
             self.world.say(None, disk.path, "is rolled back")
             self.world.load["members rolled back"] += 1
             self._newer[disk.path] = state.uuid, deepcopy(disk), set(self.world.workload.wishes)

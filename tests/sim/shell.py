@@ -65,6 +65,7 @@ from mdcluster.core.model import (
     Slot,
     Stamp,
 )
+from mdcluster.core.rules.old_copies import least_stamp
 from tests.sim.copying import GATE_SHUT, Copying
 from tests.sim.disks import Disk, mask_of
 from tests.sim.mdmodel import LAST_GOOD, MdArray
@@ -674,8 +675,7 @@ def _is_old_copy(disk: Disk, effect: WriteSuperblocks) -> bool:
     member = effect.entry.state.member(disk.device)
     if member is None or disk.superblock is None or disk.plain:
         return False
-    has_data = member in effect.entry.state.in_sync or member.recovery_sectors > 0
-    return disk.newest < (effect.projected if has_data else member.left_at)
+    return disk.newest < least_stamp(effect.entry.state, member, effect.projected)
 
 
 def _adoptable(disk: Disk, adopt: AdoptArray) -> bool:

@@ -68,10 +68,10 @@ from mdcluster.core.model import (
     NodeId,
     ReleaseArray,
     Stamp,
-    StartArray,
 )
 from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.old_copies import accept_old_copies, settle_old_copies
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.writer import Writer
 
@@ -327,16 +327,15 @@ class Commits:
         stamp = self._ledger.stamp(track.key).next(self._ledger.term)
         if isinstance(result, ArrayState) and result.released:
             result = replace(result, released_at=stamp)
-        if isinstance(result, ArrayState) and (ask.force or result.forced_at != ZERO):
-            result = replace(result, forced_at=self._forced_at(result, ask, stamp))
+        if isinstance(result, ArrayState):
+            result = self._with_old_copies(result, ask, stamp)
         self._replicate(track, Entry(track.key, stamp, result, recent), before, ask)
         return True
 
-    def _forced_at(self, state: ArrayState, ask: Ask, stamp: Stamp) -> Stamp:
-        """A forced start stays on record until every member shows it."""
-        if _is_forced_start(ask) and self._ledger.cluster.level >= 5:
-            return stamp
-        return state.forced_at if self._ledger.projected_at(state.uuid) < state.forced_at else ZERO
+    def _with_old_copies(self, state: ArrayState, ask: Ask, stamp: Stamp) -> ArrayState:
+        if ask.old_copies and self._ledger.cluster.level >= 5:
+            return accept_old_copies(state, ask.old_copies, stamp)
+        return settle_old_copies(state, self._ledger.projected_at(state.uuid))
 
     def _heritage(self, change: Change) -> tuple[str, ...]:
         """What a forgotten array leaves behind: who was told that it is done may ask again."""
@@ -475,9 +474,14 @@ class Commits:
         if self._election.may_open_gate and self._election.has_lease and not track.writing:
             track.writing = True
             projected = self._ledger.projected.get(track.key, ZERO)
-            if _takes_old_copies(track, projected):
+            if self._takes_old_copies(track):
                 projected = ZERO
             self._env.emit(WriteSuperblocks(track.entry, projected))
+
+    def _takes_old_copies(self, track: Track) -> bool:
+        """Below feature level 5 a forced start is not stored, and covers only its own commit."""
+        ask = track.open[-1].ask if track.open else None
+        return ask is not None and bool(ask.old_copies) and self._ledger.cluster.level < 5
 
     def gate_opened(self) -> None:
         """Whatever waited for the gate goes on."""
@@ -713,19 +717,6 @@ class Commits:
                 self._send_apply(track, node)
             if track.released == track.committed.stamp != confirmed.get(track.key):
                 self._send_release(track, node)
-
-
-def _is_forced_start(ask: Ask | None) -> bool:
-    return ask is not None and ask.force and isinstance(ask.change, StartArray)
-
-
-def _takes_old_copies(track: Track, projected: Stamp) -> bool:
-    """Whether an --assemble --force has yet to reach the members. Below feature level 5 it is not
-    stored, so it covers only its own commit."""
-    state = state_of(track)
-    if isinstance(state, ArrayState) and projected < state.forced_at:
-        return True
-    return bool(track.open) and _is_forced_start(track.open[-1].ask)
 
 
 def _commits_next(track: Track) -> bool:

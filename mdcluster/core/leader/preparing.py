@@ -53,6 +53,7 @@ from mdcluster.core.rounds import Done, Kind, Reply, Round, Rounds
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import displaced
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.old_copies import Accepted
 
 Missing = dict[DeviceId, str]
 AskNodes = Callable[[ArrayId, set[Life], Done], None]
@@ -293,12 +294,20 @@ class Preparing:
                 self._note_missing(round_.array, life, missing.get(life, {}), reply.problem)
             found = self._opened(ask.change, state, round_, why, ask.force)
             if isinstance(found, Opened):
+                ask.old_copies = self._old_copies(round_) if ask.force else ()
                 self.commits.round_done(track, found.runners, found.failures)
             else:
                 self._rounds.abandon(round_)
                 self.commits.round_failed(track, "refused", found)
 
         self._rounds.open(state.uuid, _openable(state), lives, done)
+
+    def _old_copies(self, round_: Round) -> Accepted:
+        """Each with the oldest commit that any node has found on it."""
+        projected = self._ledger.projected_at(round_.array)
+        shown = {pair for reply in round_.replies.values() for pair in reply.found}
+        oldest = dict(sorted(shown, reverse=True))
+        return tuple(sorted(pair for pair in oldest.items() if pair[1] < projected))
 
     def try_open(
         self,

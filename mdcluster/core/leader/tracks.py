@@ -18,6 +18,7 @@ from mdcluster.core.model import (
     NodeId,
     Stamp,
 )
+from mdcluster.core.rules.old_copies import Accepted
 
 QUEUE_MAX = 64
 """Proposals that may wait for one entry; a further one is refused."""
@@ -37,6 +38,7 @@ class Ask:
     change: Change
     force: bool
     origin: NodeId | None
+    old_copies: Accepted = ()  # that a forced start has found
 
 
 class Stage(StrEnum):
