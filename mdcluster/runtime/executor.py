@@ -490,16 +490,19 @@ class Executor:
 
         async def start() -> None:
             self._arrays.note_hold(array, effect.lo_sectors, effect.hi_sectors)
-            self._queues.put((array, "hold"), partial(self._hold, effect))
+            has_ended = self._arrays.has_ended(array)
+            self._queues.put((array, "hold"), partial(self._hold, effect, has_ended))
 
         self._queues.put(array, start)
 
-    async def _hold(self, effect: HoldRange) -> None:
+    async def _hold(self, effect: HoldRange, has_ended: Callable[[], bool]) -> None:
         """An array that does not run here holds every range; it is remembered for its start."""
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if self._runs(array):
+            if self._runs(array) and has_ended():  # nobody would ever release this range
+                clean, problem = False, "the array was restarted"
+            elif self._runs(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
                 clean = await self._is_clean(array)
                 count = self._driver.write_count(array)

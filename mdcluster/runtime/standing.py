@@ -99,6 +99,11 @@ class StandingArrays:
     def runs(self, array: ArrayId) -> bool:
         return array in self._driver.arrays()
 
+    def has_ended(self, array: ArrayId) -> Callable[[], bool]:
+        """A test of whether the array's present activation is over. A prepared stop ends none."""
+        one = self._standing.get(array)
+        return lambda: one is not None and self._standing.get(array) is not one
+
     def stopped_uncleanly(self, array: ArrayId) -> bool:
         return array in self._standing and not self._standing[array].clean
 

@@ -9,8 +9,9 @@ freezes in between issues it when it thaws.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from mdcluster.core.effects import (
@@ -90,6 +91,7 @@ class ArrayShell(Copying):
         self.stopped: dict[ArrayId, StoppedArray] = {}
         self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
+        self.activations: Counter[ArrayId] = Counter()  # that have ended
         self.gone = False
         entries = host.store.entries.values()
         states = [entry.state for entry in entries if isinstance(entry.state, ArrayState)]
@@ -104,7 +106,6 @@ class ArrayShell(Copying):
             Unblock: self._unblock,
             SampleStates: self._sample,
             Activate: self._activate,
-            HoldRange: self._hold,
             Hasten: self._hasten,
             PinReads: self._pin,
             ProbeMember: self._probe,
@@ -168,7 +169,10 @@ class ArrayShell(Copying):
 
     def _launch(self, effect: HoldRange | LimitSync) -> None:
         """Its turn among the effects of the array has come; what is behind does not wait."""
-        self._put(_queue_of(effect), lambda: self._start(effect))
+        start = partial(self._start, effect)
+        if isinstance(effect, HoldRange):
+            start = partial(self._hold, effect, self.activations[effect.array])
+        self._put(_queue_of(effect), start)
         self._free(effect.array)
 
     def done(self, effect: Effect, event: Event | None) -> None:
@@ -470,6 +474,7 @@ class ArrayShell(Copying):
             if array is not None:
                 self._stop_array(array)
             self.stopped.pop(state.uuid, None)
+            self.activations[state.uuid] += 1
             return ""
         if array is not None:
             array.caught_up = True
@@ -522,6 +527,7 @@ class ArrayShell(Copying):
                 return
             self._stop_array(array)
         self.stopped.pop(effect.array, None)
+        self.activations[effect.array] += 1
         self.done(effect, ArrayLeft(effect.array, clean))
 
     def _drains(self, array: MdArray, again: Callable[[Any], None], effect: Effect) -> bool:
@@ -579,7 +585,20 @@ class ArrayShell(Copying):
 
     # --- holds, reads --------------------------------------------------------------------
 
-    def _hold(self, effect: HoldRange) -> None:
+    def _is_outdated(self, effect: HoldRange, activation: int) -> bool:
+        """As the executor: a range of an earlier activation is answered, and not applied."""
+        if activation == self.activations[effect.array]:
+            return False
+        runs = self.md(effect.array) is not None
+        problem = "the array was restarted" * runs
+        self.done(
+            effect, Held(effect.array, effect.lo_sectors, effect.hi_sectors, not runs, problem)
+        )
+        return True
+
+    def _hold(self, effect: HoldRange, activation: int) -> None:
+        if self._is_outdated(effect, activation):
+            return
         array = self.md(effect.array)
         lo, hi = effect.lo_sectors, effect.hi_sectors
         if array is None:
@@ -593,7 +612,7 @@ class ArrayShell(Copying):
             self.done(effect, Held(effect.array, lo, hi, held.clean, ""))
 
         if self.host.holds_late_us:
-            self.host.later(self.host.holds_late_us, self._hold_late, effect, drained)
+            self.host.later(self.host.holds_late_us, self._hold_late, effect, activation, drained)
         else:
             array.hold_range(lo, hi, drained)
 
@@ -601,7 +620,9 @@ class ArrayShell(Copying):
         if effect.array in self.stopped:
             self.stopped[effect.array].hold = effect.lo_sectors, effect.hi_sectors
 
-    def _hold_late(self, effect: HoldRange, drained: Callable[[], None]) -> None:
+    def _hold_late(self, effect: HoldRange, activation: int, drained: Callable[[], None]) -> None:
+        if self._is_outdated(effect, activation):
+            return
         array = self.md(effect.array)
         if array is None:  # stopped meanwhile
             self._note_hold(effect)
