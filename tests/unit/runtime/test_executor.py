@@ -344,6 +344,21 @@ async def test_an_apply_does_not_wait_for_a_hold_that_drains(rig: Rig) -> None:
     await rig.until(Held(ARRAY, 0, 8, True, ""))
 
 
+async def test_a_hold_that_waited_through_a_restart_is_not_applied(rig):
+    effect, applied = apply(2)
+    rig.start(effect)
+    await rig.until(applied)
+    let = rig.gate("hold")
+    rig.start(HoldRange(ARRAY, 0, 8), HoldRange(ARRAY, 0, 16))
+    await rig.when(lambda: "hold" in rig.driver.calls)
+    rig.start(LeaveArray(ARRAY))
+    await rig.until(ArrayLeft(ARRAY, True))
+    rig.driver.running = True
+    let.set()
+    await rig.until(Held(ARRAY, 0, 16, False, "the array was restarted"))
+    assert rig.driver.said["hold"] == (0, 8)
+
+
 async def test_a_hold_over_a_failed_write_is_not_clean(rig: Rig) -> None:
     rig.driver.now = replace(STATUS, write_pending=True)
     rig.start(HoldRange(ARRAY, 0, 8))
