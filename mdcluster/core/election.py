@@ -226,7 +226,7 @@ class Election:
     def sees_term(self, sender: NodeId, term: int, *, proven: bool) -> None:
         """Adopt a higher term. A writer that sees one shuts its gate and stands down.
 
-        proven: only a writer sends this, so a quorum stands behind the term. Otherwise the
+        proven: a writer sends this, or a node that would otherwise never follow one. Any other
         term of a node that is no voter here must not disturb a cluster that works.
         """
         if term <= self._ledger.term:

@@ -376,7 +376,7 @@ class Node:
         if isinstance(msg, PreVote | RequestVote | Profile):
             return True
         of_writer = isinstance(msg, OF_THE_WRITER)
-        self.election.sees_term(sender.node, msg.term, proven=of_writer)
+        self.election.sees_term(sender.node, msg.term, proven=of_writer or _rejects_writer(msg))
         if msg.term > self.ledger.term:
             return False
         if isinstance(msg, PreVoteReply | Propose | ProposeReply | Consult | Advice | Vouch):
@@ -633,3 +633,8 @@ class Node:
     def view(self) -> NodeView:
         """A snapshot of what this node knows."""
         return view_of(self)
+
+
+def _rejects_writer(msg: Message) -> bool:
+    """A node with a newer term, even one without a vote, can follow only a writer of that term."""
+    return isinstance(msg, BeatAck)
