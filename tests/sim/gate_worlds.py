@@ -99,6 +99,8 @@ class Outages:
             return False
         if any(x.parked or any(gate.in_outage for gate in x.gates.values()) for x in arrays):
             return False
+        if any(host.core.commits.outages._since_ms for host in self.world.hosts):
+            return False  # a rewrite of current superblocks has failed, and awaits its retry
         return not self.world.check.superblocks_behind(self.world.array(self.uuid))
 
     def _restart(self):
