@@ -101,6 +101,7 @@ class Workload:
         self.dry_runs = False
         self.bitmap = True  # of new arrays
         self.shut: set[ArrayId] = set()  # no write of an application reaches them
+        self.were_committed: set[str] = set()
         self.before_reopening: dict[ArrayId, set[str]] = {}  # proposals made until then
         self.paused: set[ArrayId] = set()  # nothing is copied in them
         self.taken_back: dict[ArrayId, Stamp] = {}  # the last release that an --adopt has ended
@@ -223,12 +224,13 @@ class Workload:
         """Count commands and their circumstances. Without an owner, --readonly ends."""
         state, load = entry.state, self.world.load
         if isinstance(state, ArrayState) and state.exclusive and not state.active:
-            self._reopened(state.uuid)
+            self._reopened(state.uuid, self.wishes)
         wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
         if wish is None or (before is not None and before.recent == entry.recent):
             return
-        if wish.answer == "refused" and _opens(wish.change):  # the next writer was asked too
-            self._reopened(wish.change.array)
+        if _opens(wish.change):  # commits count, in whatever order they are asked and answered
+            self._reopened(wish.change.array, self.were_committed)
+        self.were_committed.add(wish.proposal)
         verb = type(wish.change).__name__
         load[f"did {verb}"] += 1
         if isinstance(wish.change, StartArray):
@@ -243,9 +245,9 @@ class Workload:
             for feature in filter(beside.get, beside):
                 load[f"did {verb}, {feature}"] += 1
 
-    def _reopened(self, uuid):
+    def _reopened(self, uuid, overtaken):
         self.shut.discard(uuid)
-        self.before_reopening[uuid] = set(self.wishes)
+        self.before_reopening.setdefault(uuid, set()).update(overtaken)
 
     def _still_holds(self, wish: Wish, ends: Callable[[Change], bool]) -> bool:
         """Unless somebody has asked for the opposite since, or it may still be done."""
