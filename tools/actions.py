@@ -217,7 +217,7 @@ class Changer:
                 yield step
                 continue
             for array in self._arrays():
-                if array.active or step.action != "stop":
+                if array.active or array.unowned or step.action != "stop":
                     yield step._replace(device=array.name)
 
     def _not_done(self, step: Step, error: RefusedError) -> int:

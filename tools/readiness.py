@@ -72,7 +72,7 @@ def local_device(array: ArrayDetail) -> str:
         with suppress(OSError):
             ours = (md / "metadata_version").read_text() == "external:mdcluster\n"
             active = (md / "array_state").read_text() not in ("clear\n", "inactive\n")
-            if ours and active:
+            if ours and active and int((md.parent / "size").read_text()):  # 0: only for a sync
                 return f"/dev/{name}"
     return ""
 

@@ -75,7 +75,8 @@ def _check(
 
 
 def _started_arrays(client: Client) -> list[str]:
-    return [a.name for a in client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays if a.active]
+    arrays = client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+    return [array.name for array in arrays if array.active or array.unowned]
 
 
 def _detail(name: str, client: Client) -> ArrayDetail:

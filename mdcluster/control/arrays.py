@@ -51,6 +51,7 @@ class ArrayBrief(NamedTuple):
     set_name: str = ""
     stopped_here: bool = False  # as in ArrayDetail
     exclusive: bool = False
+    unowned: bool = False  # exclusive and not activated, but the writer syncs and checks it
 
 
 class ArrayList(NamedTuple):

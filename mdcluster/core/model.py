@@ -240,6 +240,10 @@ class ArrayState:
     unfenced: tuple[tuple[Life, DeviceId], ...] = added((), since=5)  # see rules/site_loss.py
     suspect: Ranges = added((), since=5)  # these two in sectors of the array: rules/bad_sectors.py
     unreadable: Ranges = added((), since=5)
+    sync_only: bool = added(
+        False, since=5
+    )  # exclusive, and runs without an owner: rules/unowned.py
+    kept_stopped: bool = added(False, since=5)  # exclusive, and not even that, after --stop
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -292,6 +296,11 @@ class ArrayState:
     def shown_sectors(self) -> int:
         """What applications see of that: while the size changes, the smaller one."""
         return min(self.size_sectors, self.former_sectors or self.size_sectors)
+
+    @property
+    def exposed_sectors(self) -> int:
+        """What the device offers of each member: nothing, if it only runs for a sync."""
+        return 0 if self.sync_only else self.shown_sectors
 
     @property
     def degraded(self) -> int:
@@ -482,6 +491,7 @@ class StartArray:
     exclusive: bool = added(False, since=4)  # refused unless the array is exclusive
     migrate: bool = added(False, since=4)  # an exclusive array may be active on one other node
     run_after_wait: bool = added(False, since=5, optional=True)  # `run`, after degraded_wait_ms
+    sync_only: bool = added(False, since=5)  # as in ArrayState; the writer's own
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.sites import misfit
 from mdcluster.core.rules.snapshots import free_roles
+from mdcluster.core.rules.unowned import is_sync_due
 from mdcluster.core.waits import Cause, Wait
 
 if TYPE_CHECKING:
@@ -241,6 +242,10 @@ def _sync_elsewhere(node: "Node", state: ArrayState) -> Iterator[Wait]:
         text = f"a sync ({kind}) is queued: the writer {node.env.name} does not run this array"
         ends = f"the writer role has moved to {' or '.join(names)}, which is automatic"
         yield Wait(state.uuid, Cause.PASS, text, names, ends)
+    elif is_sync_due(state, node.ledger.cluster.level):
+        text = f"a sync ({kind}) is due, and no node has activated this exclusive array"
+        ends = f"the writer {node.env.name} has started it for the sync, which is automatic"
+        yield Wait(state.uuid, Cause.PASS, text, (node.env.name,), ends)
     elif state.exclusive:
         text = f"a sync ({kind}) is due, but no node has activated this exclusive array"
         yield Wait(state.uuid, Cause.RUNNER, text, (), f"you run mdcadm --activate {state.name}")

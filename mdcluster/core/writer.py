@@ -22,6 +22,7 @@ from mdcluster.core.model import (
     Doubt,
     Entry,
     FailMember,
+    ForgetArray,
     HandOver,
     Life,
     NodeId,
@@ -32,6 +33,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reservations import is_outsiders_failure
 from mdcluster.core.rules.exclusive import displaced, is_activation
 from mdcluster.core.rules.policy import Policy, policy_of
+from mdcluster.core.rules.unowned import needs_stopped
 from mdcluster.core.rules.voters import birth
 
 if TYPE_CHECKING:
@@ -179,6 +181,23 @@ class Writer:
     def on_consult(self, sender: Life, msg: Consult) -> None:
         if self._node.election.is_writer and self._node.election.ready and msg.changes:
             self._node.foresight.on_consult(sender, msg)
+
+    def make_way(self, ask: Ask) -> str:
+        """Stop a sync without an owner for this proposal; why it has to wait, or ''."""
+        commits = self._node.commits
+        track = commits.tracks.get(getattr(ask.change, "array", ""))
+        state = track.committed.state if track and track.committed else None
+        if not (track and isinstance(state, ArrayState) and state.exclusive):
+            return ""
+        if not needs_stopped(ask.change):
+            return ""
+        self._node.keeper.unowned.give_way(state.uuid)
+        if state.sync_only:
+            name = self._node.env.name_of(state.running[0].node)
+            return f"{state.name}: waiting for {name} to interrupt its sync and stop the array"
+        if isinstance(ask.change, ForgetArray) and commits.has_own_start_or_stop(track):
+            return f"{state.name}: waiting for the array to stop"
+        return ""
 
     def start_round(self, track: Track, ask: Ask) -> bool:
         """Begin the round that this proposal needs, which ends in `round_done` or `round_failed`

@@ -180,7 +180,7 @@ def expected_status(state: ArrayState, me: Life) -> ArrayStatus | None:
         openers=0,
         raid_disks=state.raid_disks,
         size_sectors=state.used_sectors,
-        shown_sectors=state.shown_sectors,
+        shown_sectors=state.exposed_sectors,
         shut=state.readonly,
         bitmap=state.writes_bitmap,
         unreadable=state.unreadable,
@@ -251,7 +251,7 @@ def _shape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
         steps += [Remove(state.uuid, m.device) for m in status.members if m.faulty and m.role >= 0]
     if status.raid_disks != state.raid_disks or _closes_ranks(status, state):
         steps.append(RaidDisks(state.uuid, state.raid_disks))
-    sizes = (state.used_sectors, state.shown_sectors)
+    sizes = (state.used_sectors, state.exposed_sectors)
     if (status.size_sectors, status.shown_sectors) != sizes:
         steps.append(Size(state.uuid, *sizes))
     return steps

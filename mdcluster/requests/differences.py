@@ -137,11 +137,19 @@ def _crash_repair(state: ArrayState) -> str:
     return "running" if is_repairing(state) and not span_of(state) else "pending"
 
 
+def _run_state(state: ArrayState) -> str:
+    if state.sync_only and state.active:
+        return "syncing without an owner"
+    if state.kept_stopped:
+        return "stopped, without syncs"
+    return "released" if state.released else "started" if state.active else "stopped"
+
+
 def _array_differences(before: ArrayState | None, after: ArrayState, names: Names) -> Iterator[str]:
     figures: dict[str, Figure] = {
         "raid devices": lambda s: s.raid_disks,
         "component size": lambda s: f"{s.size_sectors * SECTOR // 1024}K",
-        "state": lambda s: "released" if s.released else "started" if s.active else "stopped",
+        "state": _run_state,
         "runs on": lambda s: ", ".join(sorted(map(names.node, s.running))) or "no node",
         "writable": lambda s: "no" if s.readonly else "yes",
         "paused": lambda s: "yes" if s.paused_s else "no",

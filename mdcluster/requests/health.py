@@ -8,6 +8,7 @@ from mdcluster.control.arrays import ArrayDetail, ArrayWord, Health, MdstatArray
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.core.model import ArrayId, ArrayState, MemberState, NodeId
 from mdcluster.core.rules.bad_sectors import in_words
+from mdcluster.core.rules.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
 from mdcluster.core.why import fencing_ends
@@ -128,7 +129,7 @@ class Assessment:
         if state.active and (absent_here or not serving):
             found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
         if state.degraded:
-            found.append((Health.DEGRADED, _lost_redundancy(state)))
+            found.append((Health.DEGRADED, _lost_redundancy(state, view.cluster.level)))
         if state.unreadable:
             text = (
                 f"no member can supply these sectors, so reads fail: {in_words(state.unreadable)}"
@@ -159,12 +160,12 @@ def _not_served(state: ArrayState, node: str) -> Waiting:
     return Waiting(state.name, text, 0, Cause.RUNNER, (node,) if node else (), ends)
 
 
-def _lost_redundancy(state: ArrayState) -> Waiting:
+def _lost_redundancy(state: ArrayState, level: int) -> Waiting:
     name, states = state.name, {member.state for member in state.members}
     if state.snapshot is not None and state.degraded == 1:
         ends = f"you run mdcadm --rejoin {state.snapshot.name}"
     elif MemberState.RECOVERING in states or (state.still and MemberState.SPARE in states):
-        ends = f"the recovery has finished{_before_recovery(state)}"
+        ends = f"the recovery has finished{_before_recovery(state, level)}"
     elif any(member.by_bitmap for member in (*state.members, *state.removed)):
         ends = f"you run mdcadm {name} --re-add missing, or mdcadm {name} --add DEVICE"
     else:
@@ -173,10 +174,10 @@ def _lost_redundancy(state: ArrayState) -> Waiting:
     return Waiting(name, text, 0, Cause.DEGRADED, (), ends)
 
 
-def _before_recovery(state: ArrayState) -> str:
+def _before_recovery(state: ArrayState, level: int) -> str:
     if state.still:
         option = "--resume" if state.paused_s else "--readwrite"
-    elif not state.active:
+    elif not (state.active or is_unowned(state, level)):
         option = "--activate" if state.exclusive else "--assemble"
     else:
         return ""

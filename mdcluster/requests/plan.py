@@ -238,6 +238,8 @@ def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]
         yield f"{kind.value} by {' or '.join(map(names.node, after.running))}, as the writer"
     elif kind is not None and after.running:
         yield f"{kind.value} by {names.writer}; other nodes suspend writes to one window at a time"
+    elif kind is not None and after.exclusive and not (after.still or after.kept_stopped):
+        yield f"{kind.value} by the node that activates it, or else by {names.writer}"
 
 
 def _of_size(before: ArrayState, after: ArrayState) -> Iterator[str]:

@@ -64,6 +64,7 @@ from mdcluster.core.rules.geometry import (
 )
 from mdcluster.core.rules.sites import sites_of, without_full_copy
 from mdcluster.core.rules.snapshots import snapshot_array
+from mdcluster.core.rules.unowned import as_reported, is_sync_due, is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
 from mdcluster.devnames import kernel_names
@@ -102,7 +103,7 @@ def states_of(view: NodeView) -> tuple[ArrayState, ...]:
     """Every array: as applied here, or as persisted where nothing was applied yet; by name."""
     known = {e.state.uuid: e.state for e in view.entries if isinstance(e.state, ArrayState)}
     known |= {state.uuid: state for state in view.states}
-    return tuple(sorted(known.values(), key=attrgetter("name")))
+    return tuple(sorted(map(as_reported, known.values()), key=attrgetter("name")))
 
 
 def stamps_of(view: NodeView) -> dict[str, Stamp]:
@@ -325,6 +326,7 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
                 set_name=state.set_name,
                 stopped_here=is_stopped_here(view, state, scope),
                 exclusive=state.exclusive,
+                unowned=is_unowned(state, view.cluster.level),
             )
             for state in states_of(view)
         ),
@@ -559,7 +561,7 @@ def _pass_info(view: NodeView, state: ArrayState, pass_: SyncPass, speeds: Speed
     speed_kib = speeds.kib_per_s(state.uuid, pass_.serial)
     return SyncInfo(
         SyncWord(pass_.kind.value),
-        SyncState.RUNNING if state.running else SyncState.PENDING,
+        SyncState.RUNNING if state.running or state.sync_only else SyncState.PENDING,
         position,
         end,
         speed_kib,
@@ -570,7 +572,8 @@ def _pass_info(view: NodeView, state: ArrayState, pass_: SyncPass, speeds: Speed
 def expected(view: NodeView, state: ArrayState, speeds: Speeds) -> SyncInfo | None:
     """The pass to wait for: an array that is stopped, or still, has none. One that nobody runs just
     now has: it goes on."""
-    return sync_info(view, state, speeds) if state.active and not state.still else None
+    goes_on = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
+    return sync_info(view, state, speeds) if goes_on and not state.still else None
 
 
 def _due_from(state: ArrayState, kind: SyncKind) -> int:

@@ -10,6 +10,7 @@ from tests.scenarios.script import ScenarioError
 BUGS = {
     "exclusive": ("evaluation.activation_wait", lambda *_: ""),
     "exclusive-migration": ("keeper.Keeper.rest", lambda *_, **__: False),
+    "exclusive-unowned": ("unowned.UnownedSyncs.give_way", lambda *_: None),
     "exclusive-syncs": ("keeper.better_writers", lambda states, writer, others, **_: others),
 }
 

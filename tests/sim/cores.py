@@ -45,5 +45,6 @@ def node_core(host: Host) -> Node:
         left=store.left.values(),
     )
     node.keeper.re_adder.delay_ms = quirks.re_add_delay_ms
+    node.keeper.unowned.delay_ms = 300  # the trouble of a seed is short
     node.env.may_lose_bits = lambda _: host.world.check.overtaking.on
     return node

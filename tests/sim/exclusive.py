@@ -13,6 +13,9 @@ def administer(world):
         change = SetExclusive(state.uuid, not state.exclusive, host.node)
     elif host.life in state.running:
         change = StopArray(state.uuid, host.node)
+        if rng.random() < 0.6:
+            work = rng.choice((world.workload.look, world.workload.replace_soon))
+            world.after_us(100_000, lambda: world.trouble and work())
     else:
         draw = rng.random()
         change = StartArray(
@@ -26,6 +29,7 @@ def check_start(world, host, state):
     if not state.exclusive:
         return
     world.load["exclusive_starts"] += 1
+    world.load["starts without an owner"] += state.sync_only
     changes = [wish.change for wish in world.workload.wishes.values()]
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]

@@ -41,6 +41,7 @@ FAULTS_AND_WORK = {
     "forced starts from an old copy": 0.008,
     "members re-added by policy": 0.003,
     "snapshots": 0.03,
+    "starts without an owner": 0.02,
     "read_leases": 1.0,
     "reads_blocked": 0.1,
     "dry_runs": 1.0,

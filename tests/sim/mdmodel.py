@@ -447,7 +447,7 @@ class MdArray:
         self._follow_chunk(state.bitmap_chunk_sectors // BLOCK_SECTORS)
         self._follow_bitmap(state.writes_bitmap)
         self.size = self.layout.size_blocks(state.used_sectors)
-        self.shown = self.layout.size_blocks(state.shown_sectors)
+        self.shown = self.layout.size_blocks(state.exposed_sectors)
         equal = state.resync_sectors
         self.resync_from = self.size if equal is None else self.layout.blocks_below(equal)
         problem = ""

@@ -8,6 +8,8 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mdcluster.core.events import Line, LinesChanged
+from mdcluster.core.features import LEVEL
+from mdcluster.core.rules.unowned import is_sync_due
 from mdcluster.core.timing import Timing
 from tests.sim import retiming
 from tests.sim.checkers import Violation
@@ -320,6 +322,8 @@ class Run:
         state = self.world.array(uuid)
         if state is not None and state.released:
             return self.world.check.not_forgotten(uuid)
+        if state is not None and (state.sync_only or is_sync_due(state, LEVEL)):
+            return [f"{uuid} is to be synced without an owner: {state}"]
         if state is None or not state.active:
             return []
         waits = [f"{uuid} is still"] if state.still else []

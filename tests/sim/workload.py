@@ -48,6 +48,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.geometry import NEAR
+from mdcluster.core.rules.unowned import as_reported
 from tests.sim.disks import BLOCK_SECTORS, BLOCKS, SIZE_SECTORS, Disk
 from tests.sim.layout import layout_of, size_blocks
 from tests.sim.mdmodel import MdArray, Write
@@ -118,7 +119,7 @@ class Workload:
         world.after_us(world.rng.randrange(self.pause_us // 2, self.pause_us), self._work, host)
         if not host.md_up or host.frozen:
             return
-        for array in host.md.arrays.values():
+        for array in (array for array in host.md.arrays.values() if array.shown):
             self._read(array, world.rng.randrange(array.shown))
             self._write(host, array)
 
@@ -223,7 +224,7 @@ class Workload:
     def committed(self, entry: Entry, before: Entry | None) -> None:
         """Count commands and their circumstances. Without an owner, --readonly ends."""
         state, load = entry.state, self.world.load
-        if isinstance(state, ArrayState) and state.exclusive and not state.active:
+        if isinstance(state, ArrayState) and state.exclusive and not as_reported(state).active:
             self._reopened(state.uuid, self.wishes)
         wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
         if wish is None or (before is not None and before.recent == entry.recent):

@@ -69,6 +69,8 @@ from mdcluster.core.model import (
     NodeId,
     ReleaseArray,
     Stamp,
+    StartArray,
+    StopArray,
 )
 from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.rules.arrays import Refused
@@ -165,6 +167,10 @@ class Commits:
 
     def under_way(self, track: Track, change: Change) -> bool:
         return any(a.change == change for a in self._asks(track))
+
+    def has_own_start_or_stop(self, track: Track) -> bool:
+        own = (ask.change for ask in self._asks(track) if ask.origin is None)
+        return any(isinstance(change, StartArray | StopArray) for change in own)
 
     def any_under_way(self, track: Track, kind: type) -> bool:
         return any(isinstance(a.change, kind) for a in self._asks(track))
@@ -267,7 +273,7 @@ class Commits:
                 return
             ask = track.queue.popleft()
             track.ask = ask
-            if why := self.evaluation.unsettled(track, ask.change):
+            if why := self.evaluation.unsettled(track, ask.change) or self._writer.make_way(ask):
                 self._settle(track, "waiting", why)  # the proposer asks again
                 continue
             probed = Policy.PROBE_FIRST in policy_of(ask.change)

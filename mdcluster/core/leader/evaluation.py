@@ -53,6 +53,7 @@ from mdcluster.core.rules.forks import is_switch
 from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import in_the_way
+from mdcluster.core.rules.unowned import starts_for_check
 from mdcluster.core.rules.voters import change_voters, forget_array
 from mdcluster.core.upgrade import Upgrade, level_refusal
 
@@ -144,7 +145,8 @@ class Evaluation:
             return change_voters(state, change)
         if isinstance(change, ForgetArray):
             assert isinstance(state, ClusterState)
-            return self._forget(state, change)
+            stopped = any(isinstance(step, StopArray) for step in first)
+            return self._forget(state, change, stopped=stopped)
         if isinstance(change, HandOver):
             assert state is not None
             return self._hand_over_refusal(change) or state
@@ -177,6 +179,12 @@ class Evaluation:
             result = apply_change(
                 state, judged, others=others, projected=projected, level=cluster.level
             )
+            if isinstance(result, Refused):
+                return result
+            state = result
+        if starts_for_check(state, change, cluster.level):
+            start = StartArray(change.array, node=self._env.me.node, sync_only=True)
+            result = apply_change(state, start, others=others, runners=(self._env.me,))
             if isinstance(result, Refused):
                 return result
             state = result
@@ -225,7 +233,7 @@ class Evaluation:
         if isinstance(change, EraseDevice):
             about = self._tracks().get(change.array)
             early = about is not None and self._may_use(about, change.device)
-        elif isinstance(change, StartArray | JoinRunner):
+        elif isinstance(change, StartArray | JoinRunner) or self._starts_for_check(track, change):
             early = self._is_stopping(track)
         else:
             unapplied = not all(c.is_mark for c in track.open)
@@ -234,6 +242,10 @@ class Evaluation:
             return ""
         name = about.committed.state.name
         return f"{name}: waiting for every node to apply the previous change"
+
+    def _starts_for_check(self, track: Track, change: Change) -> bool:
+        state, level = state_of(track), self._ledger.cluster.level
+        return isinstance(state, ArrayState) and starts_for_check(state, change, level)
 
     def _is_stopping(self, track: Track) -> bool:
         """Whether a live node has yet to apply its stop: skipping it would keep its old slot.
@@ -299,8 +311,10 @@ class Evaluation:
             return 0  # refused as implausible
         return max(change.events >> 32, self._ledger.term)
 
-    def _forget(self, state: ClusterState, change: ForgetArray) -> ClusterState | Refused:
-        """One that is given up is forgotten up to its latest commit."""
+    def _forget(
+        self, state: ClusterState, change: ForgetArray, *, stopped: bool = False
+    ) -> ClusterState | Refused:
+        """One that is given up is forgotten up to its latest commit. stopped: in a dry run."""
         given_up = change.stamp == ZERO
         track = self._tracks().get(change.array)
         entry = track.committed if track and given_up else None
@@ -308,7 +322,7 @@ class Evaluation:
             if entry.state.snapshot is not None:
                 return Refused(in_the_way(entry.state.snapshot))
             change = replace(change, stamp=entry.stamp, serial=entry.state.last_serial)
-        if self.may_forget(change):
+        if stopped or self.may_forget(change):
             return forget_array(state, change)
         name = entry.state.name if entry else f"array {change.array}"
         return Refused(f"{name} is running or starting; --stop it first") if given_up else state
@@ -419,7 +433,8 @@ def _bitmap_pending(state: ArrayState | None, change: Change) -> str:
 
 def _widened(change: ArrayChange, state: ArrayState | None, cluster: ClusterState) -> ArrayChange:
     """A stop on the last node stops the array as a whole, so that its members can be reused."""
-    if isinstance(change, StopArray) and change.node is not None and state is not None:
+    shared = state is not None and not state.exclusive
+    if isinstance(change, StopArray) and change.node is not None and state and shared:
         nodes = (voter.node for voter in cluster.voters if voter.node is not None)
         if is_last_node(state, change.node, nodes):
             return StopArray(change.array)

@@ -25,9 +25,11 @@ from mdcluster.core.model import (
     Outlook,
     Plan,
     StartArray,
+    StopArray,
 )
 from mdcluster.core.reasons import Code, Reason, reason_of
 from mdcluster.core.rules.arrays import Refused
+from mdcluster.core.rules.unowned import as_reported, needs_stopped
 from mdcluster.core.waits import Wait
 
 Advise = Callable[[Plan | str], None]
@@ -75,10 +77,11 @@ class Foresight:
 
     def _start(self, track: Track | None, asks: list[Ask], change: StartArray, to: Advise) -> None:
         state = track.committed.state if track and track.committed else None
+        state = as_reported(state) if isinstance(state, ArrayState) else None
         refusal = self._plan(track, asks)
         if (
             isinstance(refusal, str)
-            or not isinstance(state, ArrayState)
+            or state is None
             or (state.running and (not state.exclusive or change.node in state.started_on))
         ):
             to(refusal)
@@ -124,6 +127,9 @@ class Foresight:
         made: list[Change],
         opened: Opened | None,
     ) -> Outlook | str:
+        if (stop := self._stop_before(ask.change)) is not None:
+            made = [stop, *made]
+            before = as_reported(before) if isinstance(before, ArrayState) else before
         early = self._commits.evaluation.too_early(track, ask.change)
         refusal = early and Reason(Code.BUSY, early)
         state = before if isinstance(before, ArrayState) else None
@@ -136,6 +142,14 @@ class Foresight:
             return refusal or after.why  # type: ignore[union-attr]
         must = {life for s in (before, after) if isinstance(s, ArrayState) for life in s.running}
         return Outlook(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
+
+    def _stop_before(self, change: Change) -> StopArray | None:
+        """The stop that the writer would make first, if the array only runs for a sync."""
+        track = self._commits.tracks.get(getattr(change, "array", ""))
+        state = state_of(track) if track else None
+        if isinstance(state, ArrayState) and state.sync_only and needs_stopped(change):
+            return StopArray(state.uuid, state.running[0].node)
+        return None
 
     def _waits(self, track: Track, asks: list[Ask]) -> list[str]:
         """What would have to be over before the first of them is begun."""

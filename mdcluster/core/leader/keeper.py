@@ -29,6 +29,7 @@ from mdcluster.core.leader.repairing import RepairScheduler
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.sync_order import TURN_MS, better_writers, due_sync
 from mdcluster.core.leader.tracks import Stage, Track
+from mdcluster.core.leader.unowned import UnownedSyncs
 from mdcluster.core.leader.windows import resume_point
 from mdcluster.core.ledger import Ledger, is_quorum
 from mdcluster.core.local.holds import Holds
@@ -64,6 +65,7 @@ from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import end_sectors, needs_sync, survives_without
 from mdcluster.core.rules.re_add import may_close_ranks, must_close_ranks
 from mdcluster.core.rules.revocation import next_unbinding
+from mdcluster.core.rules.unowned import is_unowned
 
 DEGRADED_WAIT_MS = 3000
 """How long a member may be missing on every node before an array starts without it."""
@@ -116,6 +118,7 @@ class Keeper:
         self._moves_alone = moves_alone
         self.re_adder = ReAdder(env)
         self.repairs = RepairScheduler(env)
+        self.unowned = UnownedSyncs(env)
         self.passes: dict[ArrayId, Pass] = {}
         self.leftovers: dict[ArrayId, Announcer] = {}  # holds without a pass that lets them go
         self._resting: dict[ArrayId, Callable[[], None]] = {}  # what waits for a pass to rest
@@ -216,6 +219,7 @@ class Keeper:
             and left.settled
             and not (array in self.passes or array in self.absent or self.unable.get(array))
             and not (state.released or state.is_splitting or array in self._resting)
+            and not state.sync_only
             and len(state.writable) == len(state.members)
             and state.active == bool(state.running)
             and (state.sync, state.former_sectors, needs_sync(state)) == (None, None, None)
@@ -247,8 +251,12 @@ class Keeper:
                 pass_.resume(FAILING)
             pass_.resume(RESTING)  # what it was to rest for was refused after all
         if settled and not self.stopping and not self._lets_go(state):
+            level = self._ledger.cluster.level
+            if step := self.unowned.next_step(state, level):
+                self._commits.own(step)
+                return
             self._tend_shape_and_pass(state)
-            if attempt := self.re_adder.next_attempt(state):
+            if attempt := self.re_adder.next_attempt(state, unowned=is_unowned(state, level)):
                 self._commits.own(attempt)
 
     def _tend_shape_and_pass(self, state: ArrayState) -> None:
@@ -429,6 +437,7 @@ class Keeper:
     def forget(self, array: ArrayId) -> None:
         """The array was released."""
         self._drop_pass(array)
+        self.unowned.forget(array)
         self._steady.pop(array, None)
         self.absent.pop(array, None)
         self.unable.pop(array, None)

@@ -59,6 +59,7 @@ from mdcluster.core.rules.exclusive import displaced
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.old_copies import Accepted
 from mdcluster.core.rules.re_add import SITES_LEVEL
+from mdcluster.core.rules.unowned import starts_for_check
 
 Missing = dict[DeviceId, str]
 AskNodes = Callable[[ArrayId, set[Life], Done], None]
@@ -133,6 +134,8 @@ class Preparing:
         return self._need_of_runners(change, state)
 
     def _need_of_runners(self, change: Change, state: ArrayState) -> tuple[Kind, set[Life]] | None:
+        if starts_for_check(state, change, self._ledger.cluster.level):
+            return Kind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | SettleSplit) and self._running(state):
             return Kind.SPLIT, self._running(state)
         # SettleBitmap: a node that left uncleanly acknowledges commits, but refuses this round.

@@ -36,9 +36,9 @@ class ReAdder:
         self.delay_ms: int | None = None  # before a first attempt; None: the policy is off
         self.only_after_site_loss = False
 
-    def next_attempt(self, state: ArrayState) -> ReAddMember | None:
+    def next_attempt(self, state: ArrayState, *, unowned: bool = False) -> ReAddMember | None:
         """The proposal that is due now, which then counts as attempted."""
-        if self.delay_ms is None or state.still or not state.running:
+        if self.delay_ms is None or state.still or not (state.running or unowned):
             return None
         now_ms = self._env.now_ms
         for member in state.members:

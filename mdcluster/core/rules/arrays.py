@@ -79,7 +79,15 @@ from mdcluster.core.model import (
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules import bad_sectors, crash_repair, re_add, site_loss, sites, snapshots
+from mdcluster.core.rules import (
+    bad_sectors,
+    crash_repair,
+    re_add,
+    site_loss,
+    sites,
+    snapshots,
+    unowned,
+)
 from mdcluster.core.rules.adoption import adoption_problem, release, release_refusal
 from mdcluster.core.rules.bitmaps import set_bitmap, settle_bitmap
 from mdcluster.core.rules.creation import create, creation_problem, device_problem, member_of
@@ -159,6 +167,8 @@ def apply_change(
         )
     elif why := release_refusal(state, change) or _still_refusal(state, change):
         result = why
+    elif state.sync_only and unowned.needs_stopped(change):
+        result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
         interrupts = Policy.NEEDS_IDLE in policy_of(change)  # a dry run does not wait for that
@@ -195,7 +205,11 @@ def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> A
 def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
         return f"{state.name} is already running; use --readonly without --assemble"
+    if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
+        return f"{state.name} has an owner, is shared, or was stopped"
     started = with_node(state, change.node)
+    if change.sync_only or state.kept_stopped:
+        started = replace(started, sync_only=change.sync_only, kept_stopped=False)
     if change.readonly and not state.readonly:
         started = replace(started, readonly=True)
     if context.force and not state.running:
@@ -207,6 +221,9 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
 
 
 def _stop(state: ArrayState, change: StopArray, context: _Context) -> ArrayState | str:
+    everywhere = change.node is None and context.level >= unowned.UNOWNED_LEVEL
+    if everywhere and state.exclusive and not state.kept_stopped:
+        state = replace(state, kept_stopped=True)
     if not state.active:
         return state
     for life in state.running:
@@ -251,7 +268,7 @@ def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
 def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> ArrayState | str:
     if change.on == state.readonly:
         return state
-    if not state.active:
+    if not state.active or state.sync_only:
         return f"{state.name} is stopped; start it with --assemble --readonly"
     if change.on and state.former_sectors is not None:
         return Reason(

@@ -1,7 +1,7 @@
 """Exclusive arrays: one node runs them, or two during a live migration. Pure.
 
-The owners are the incarnations in `running`, and nothing else records ownership. It thus ends with
-a clean stop or a fence, and a rebooted node has no claim (docs/adr/0019).
+The owners are the incarnations in `running`, unless the array only runs for a sync (unowned.py).
+Ownership thus ends with a clean stop or a fence, and a rebooted node has no claim (docs/adr/0019).
 """
 
 from collections.abc import Callable
@@ -63,7 +63,8 @@ def displaced(state: object, change: Change) -> tuple[Life, ...]:
 def settle_owners(state: ArrayState) -> ArrayState:
     """An exclusive array is started only where it runs, so no node joins it automatically."""
     if not state.exclusive:
-        return state
+        marked = state.sync_only or state.kept_stopped
+        return replace(state, sync_only=False, kept_stopped=False) if marked else state
     if not state.running:
-        return without_node(state, None)
+        return replace(without_node(state, None), sync_only=False)
     return replace(state, started_on=tuple(life.node for life in state.running), stopped_on=())

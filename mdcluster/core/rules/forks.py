@@ -77,6 +77,7 @@ def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
         stopped_on=(),
         snapshot=None,
         unfenced=(),
+        sync_only=False,
     )
 
 
@@ -107,6 +108,7 @@ def switch_half(
         half,
         name=state.name,
         exclusive=state.exclusive,
+        kept_stopped=state.kept_stopped,
         paused_s=state.paused_s,
         unfenced=state.unfenced,
         last_serial=state.last_serial,

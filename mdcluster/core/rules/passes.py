@@ -43,9 +43,8 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
             f"running; run mdcadm --wait {state.name} first",
         )
     if not state.active:
-        return (
-            f"{state.name}: cannot start {change.kind}: the array is stopped; --assemble it first"
-        )
+        option = "--activate" if state.exclusive else "--assemble"
+        return f"{state.name}: cannot start {change.kind}: the array is stopped; {option} it first"
     if state.former_sectors is not None:
         return Reason(
             Code.BUSY,

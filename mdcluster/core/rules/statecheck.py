@@ -207,6 +207,8 @@ def _run_problems(state: ArrayState) -> Iterator[str]:
         yield f"paused since {state.paused_s} s"
     if state.running and not state.active:
         yield "it is stopped, yet some nodes run it"
+    if state.sync_only and not (state.exclusive and len(state.running) == 1):
+        yield "it runs only for a sync, but not exclusively on one node"
     if state.released_at != ZERO and not state.released:
         yield "it is not released, yet has a release version"
     if state.released and (state.active or state.slots):

@@ -68,7 +68,7 @@ class EmbeddedArray:
     ) -> None:
         self.name = state.name
         self.geometry: Geometry = geometry_of(state)
-        self.shown_sectors = state.shown_sectors
+        self.shown_sectors = state.exposed_sectors
         self.writes = Writes()
         self.members = MemberSet(
             state.name,

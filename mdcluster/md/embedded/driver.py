@@ -191,7 +191,7 @@ class EmbeddedDriver:
     async def run(self, array: ArrayId) -> None:
         """Serve it; writes wait for the first `activate`. Running already is fine."""
         running = self._of(array)
-        if running.server is not None:
+        if running.server is not None or not running.array.shown_sectors:
             return
         server = NbdServer(
             running.socket,
@@ -473,7 +473,7 @@ class EmbeddedDriver:
             shown_sectors=target.shown_sectors,
             shut=target.shut,
             bitmap=target.has_bitmap,
-            nbd_socket=str(running.socket),
+            nbd_socket=str(running.socket) if target.shown_sectors else "",
             block_bytes=target.align_bytes,
             unreadable=target.bad_sectors.unreadable,
         )

@@ -189,6 +189,8 @@ class KernelArray:
             put("layout", state.layout)
             put("chunk_size", state.chunk_sectors * 512)
         put("component_size", state.size_sectors // 2)
+        if not self.md.shown_sectors:  # before it runs, or udev and LVM would see its data
+            put("array_size", 0)
 
     def _need_every_copy(self) -> None:
         good = {m.entry.role for m in self.table.members.values() if m.good}
@@ -221,7 +223,8 @@ class KernelArray:
                 "member; reboot this host",
                 self.md.name,
             )
-        self._link()
+        if self.md.shown_sectors:
+            self._link()
         self._keep_open()
 
     def _take_bitmap(self) -> None:

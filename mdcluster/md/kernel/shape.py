@@ -79,7 +79,7 @@ class Shape:
 
     def show(self, size_sectors: int) -> None:
         """To applications: so much of each member, whatever md uses."""
-        shown = geometry_of(replace(self.md.state, size_sectors=size_sectors)).array_sectors
+        shown = self.md.geometry.array_sectors_of(size_sectors)
         self.md.dir.write("array_size", shown // 2)
         self.md.shown_sectors = size_sectors
 

@@ -57,7 +57,7 @@ class ArrayDevice:
     def __init__(
         self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
     ) -> None:
-        self.shown_sectors = state.shown_sectors
+        self.shown_sectors = state.exposed_sectors
         # as md has it, which need not be what was committed last
         self.state = replace(state, size_sectors=state.used_sectors, former_sectors=None)
         self.read_only = read_only  # a spectator's or a snapshot's: md itself writes nothing

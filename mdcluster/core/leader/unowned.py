@@ -1,0 +1,55 @@
+"""When the writer starts and stops an exclusive array that has no owner (rules/unowned.py)."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.core.env import Env
+from mdcluster.core.leader.sync_order import due_sync
+from mdcluster.core.model import ArrayId, ArrayState, StartArray, StopArray
+from mdcluster.core.rules.unowned import is_sync_due
+
+START_DELAY_MS: Final = 5000
+"""Lets a move or a failover finish first. It doubles with each start that leaves a sync due."""
+START_DELAY_MAX_MS: Final = 160_000
+
+
+@dataclass(slots=True)
+class _Schedule:
+    start_ms: int
+    delay_ms: int
+    stop: bool = False  # a command waits for the array to stop
+
+
+class UnownedSyncs:
+    """Schedules the syncs of all such arrays."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self.delay_ms = START_DELAY_MS
+        self._schedules: dict[ArrayId, _Schedule] = {}
+
+    def give_way(self, array: ArrayId) -> None:
+        """Stop the array, and keep it stopped until the command has been asked for again."""
+        until_ms = self._env.now_ms + max(self.delay_ms, 2 * self._env.timing.retry_max_ms)
+        self._schedules[array] = _Schedule(until_ms, self.delay_ms, stop=True)
+
+    def forget(self, array: ArrayId) -> None:
+        self._schedules.pop(array, None)
+
+    def next_step(self, state: ArrayState, level: int) -> StartArray | StopArray | None:
+        """The proposal that is due for an array with no other change pending."""
+        array, now_ms = state.uuid, self._env.now_ms
+        schedule = self._schedules.get(array)
+        if state.sync_only:
+            wanted = schedule is not None and schedule.stop and now_ms < schedule.start_ms
+            if wanted or due_sync(state) is None:
+                return StopArray(array, state.running[0].node)
+        elif not is_sync_due(state, level):
+            self.forget(array)
+        elif schedule is None:
+            self._schedules[array] = _Schedule(now_ms + self.delay_ms, self.delay_ms)
+        elif now_ms >= schedule.start_ms:
+            delay_ms = min(2 * schedule.delay_ms, START_DELAY_MAX_MS)
+            self._schedules[array] = _Schedule(now_ms + delay_ms, delay_ms)
+            return StartArray(array, node=self._env.me.node, sync_only=True)
+        return None
