@@ -12,6 +12,7 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``slow-journal``: the same for every write to the journal.
 * ``cut``: while it is there, every message from a peer is dropped.
 * ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
+* ``refuse-sync``: while it is there, no sync can be started.
 * ``delay-fail``: while it is there, a committed failure of a member waits before md applies it.
 * ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
 * ``short-scan``: while it is there, a scan reads only the first two devices named to it.
@@ -37,7 +38,7 @@ from mdcluster.core.model import ArrayId, DeviceId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
-from mdcluster.md.driver import ArrayBusyError
+from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.members import registry
@@ -156,6 +157,8 @@ class WatchedDriver(EmbeddedDriver):
         super().__init__(nbd_dir, gate.check_copy, faults=WatchedFaults(), **settings)
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
+        if (RECORDER.directory / "refuse-sync").exists():
+            raise DriverError("Cannot allocate memory (injected)")
         await super().start_sync(array, kind, position_sectors)
         RECORDER.note("sync", kind=kind.value, position=position_sectors)
 

@@ -1,0 +1,453 @@
+"""Each cure of `--why` and docs/TROUBLESHOOTING.md: cause the trouble, run the cure, read the data.
+
+tests/unit/test_cures.py fails until a new cause has a case here, or an entry in `ELSEWHERE`.
+"""
+
+import json
+import re
+import resource
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.cluster.harness import LIMIT_S, free_ports
+from tests.cluster.images import superblock
+from tests.cluster.test_bad_sectors import mark, spoil
+from tests.cluster.test_fork import run
+from tests.cluster.test_health import admin  # noqa: F401
+from tests.cluster.test_two_nodes import Disk
+from tests.cluster.test_used_disks import qemu_io
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.cluster
+
+CASES = {}
+ELSEWHERE = {
+    "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
+    "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
+    # The kernel driver alone has these.
+    "path": "vm/test_sites.py::test_an_outage_fails_no_member",
+    "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
+    "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
+    "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_goes",
+    "md_hangs": "vm/test_proofs.py::test_follower_killed",
+    "A member is visible by two paths": "vm/test_multipath.py::test_one_path_then_a_whole_box",
+}
+
+
+def cures(*topics):
+    def register(case):
+        CASES[case] = topics
+        return case
+
+    return register
+
+
+def until_causes(admin, node, *causes):
+    """All at once, in --why or among the cluster's problems."""
+
+    def named():
+        found = {wait.cause for wait in admin.cluster[node].status().problems}
+        return found | {wait["cause"] for wait in admin.waits(node)}
+
+    admin.cluster.until(lambda: named().issuperset(causes), f"{node} names {causes}")
+
+
+def roles(admin):
+    """The writer, then the others."""
+    writer = admin.cluster.writer().name
+    return [admin.cluster.proof(name) for name in (writer, *"abc".replace(writer, ""))]
+
+
+def edit(path, old, new):
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+def configure(admin, text):
+    for daemon in admin.cluster.daemons.values():
+        daemon.config.write_text(f"{daemon.config.read_text()}\n{text}\n")
+
+
+def own_clusterips(daemon, old, new):
+    text = daemon.clusterips.read_text()
+    daemon.clusterips = daemon.base / "clusterips"
+    daemon.clusterips.write_text(text)
+    edit(daemon.clusterips, old, new)
+
+
+@contextmanager
+def fault(daemon, name, text=""):
+    (daemon.faults / name).write_text(text)
+    yield
+    (daemon.faults / name).unlink()
+
+
+@contextmanager
+def command(daemon, *words):
+    """It waits while the block runs, and must succeed afterwards."""
+    program = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}"]
+    with subprocess.Popen([*program, *map(str, words)], stderr=subprocess.PIPE) as client:
+        try:
+            yield
+            said = client.communicate(timeout=LIMIT_S)[1]
+        finally:
+            client.kill()
+    assert client.returncode == 0, said
+
+
+def healed(admin):
+    admin.verify(*"abc")
+    admin.until_all_show("healthy")
+
+
+# --- cluster and nodes ---------------------------------------------------------------------------
+
+
+@cures("writer", "lease", "Lost quorum")
+def nodes_are_cut_off_or_down(admin):
+    admin.create()
+    _, cut, down = roles(admin)
+    with fault(cut, "cut"):
+        until_causes(admin, cut.name, "lease")
+    healed(admin)
+    for daemon in (cut, down):
+        daemon.kill()
+    until_causes(admin, admin.cluster.living[0].name, "writer")
+    for daemon in (cut, down):
+        daemon.start()
+
+
+@cures("refused", "clusterips", "timing")
+def files_differ(admin):
+    admin.create()
+    odd = admin.cluster["c"]
+    odd.stop()
+    own_clusterips(odd, " a\n", " x\n")
+    odd.start()
+    until_causes(admin, "a", "refused")
+    edit(odd.clusterips, " x\n", " a priority=101\n")
+    admin("c", "--reload")
+    until_causes(admin, "a", "clusterips")
+    edit(odd.clusterips, " priority=101", "")
+    admin("c", "--reload")
+    healed(admin)
+    for name in "abc":
+        edit(admin.cluster[name].config, "evict_ms = 1000", "evict_ms = 1100")
+        admin(name, "--reload")
+        if name == "a":
+            until_causes(admin, "a", "timing")
+
+
+@cures("link", "witness")
+def a_link_and_the_witness_are_down(admin):
+    cluster, disk = admin.cluster, Disk(admin.cluster.base / "quorum")
+    ports = free_ports(6)
+    for name, port in zip("abc", ports[:3], strict=True):
+        edit(cluster.clusterips, f" {name}\n", f",127.0.0.1:{port} {name}\n")
+    configure(admin, disk.settings)
+    admin.create()
+    admin.until_all_show("healthy")
+    cluster["c"].stop()
+    for right, wrong in zip(ports[:3], ports[3:], strict=True):
+        own_clusterips(cluster["c"], f":{right} ", f":{wrong} ")
+    cluster["c"].start()
+    disk.kill()
+    until_causes(admin, "a", "link", "witness")
+    disk.start()
+    cluster["c"].stop()
+    cluster["c"].clusterips = cluster.clusterips
+    cluster["c"].start()
+
+
+@cures("vote", "The daemon does not start")
+def a_daemon_does_not_start(admin):
+    admin.create()
+    daemon = admin.cluster["c"]
+
+    def exit_code():
+        daemon.start()
+        return daemon.wait_end()
+
+    assert subprocess.run(daemon.command(), capture_output=True, check=False).returncode == 2
+    daemon.stop()
+    edit(daemon.config, "[paths]", "[paths")
+    assert exit_code() == 1
+    edit(daemon.config, "[paths\n", "[paths]\n")
+    with socket.create_server(("127.0.0.1", daemon.port)):
+        assert exit_code() == 4
+    daemon.socket.mkdir()
+    assert exit_code() == 5
+    daemon.socket.rmdir()
+    daemon.start()
+    healed(admin)
+    daemon.stop()
+    (daemon.state_dir / "journal").write_bytes(b"damaged" * 1000)
+    assert exit_code() == 3
+    shutil.rmtree(daemon.state_dir)
+    daemon.start()
+    until_causes(admin, "a", "vote")
+    admin.cure("a", "vote")
+
+
+@cures("answer", "fencing", "unreleased", "apply", "A node that ran the array has crashed")
+def a_node_is_silent(admin):
+    admin.create()
+    writer, silent, other = roles(admin)
+    silent.freeze()
+    until_causes(admin, other.name, "answer")
+    with command(other, "r", "--fail", admin.legs[1]):
+        until_causes(admin, other.name, "fencing", "unreleased", "apply")
+        shutil.rmtree(admin.cluster.base / "lock")  # nothing will prove that it has ended
+        silent.kill()
+        admin.cure(other.name, "fencing")
+    assert qemu_io(admin.cluster, "write -P 7 0 64k", writer.name)
+    silent.start()
+    admin.cure(other.name, "degraded")
+
+
+@cures("state_directory", "quorum", "prepare")
+def a_change_waits(admin):
+    admin.create()
+    writer, one, other = roles(admin)
+    size = (one.state_dir / "journal").stat().st_size
+    resource.prlimit(one.pid, resource.RLIMIT_FSIZE, (size + 10, resource.RLIM_INFINITY))
+    with command(writer, "r", "--add", admin.legs[2]):
+        until_causes(admin, writer.name, "state_directory")
+        resource.prlimit(one.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
+    healed(admin)
+    with (
+        fault(one, "slow-journal", "1500"),
+        fault(other, "slow-journal", "1500"),
+        command(writer, "r", "--remove", admin.legs[2]),
+    ):
+        until_causes(admin, writer.name, "quorum")
+    healed(admin)
+    writer, one, _ = roles(admin)
+    one.freeze()
+    with command(writer, "r", "--add", "--force", admin.legs[2]):
+        until_causes(admin, writer.name, "prepare")
+        one.thaw()
+
+
+@cures("superblocks", "unknown", "Rebuild the cluster")
+def state_directories_are_outdated_or_lost(admin):
+    cluster = admin.cluster
+    admin.create()
+    for daemon in cluster.living:
+        daemon.kill()
+        shutil.copytree(daemon.state_dir, daemon.base / "backup")
+    cluster.start_all()
+    for change in ("--add", "--remove") * 2:
+        admin("a", "r", change, admin.legs[2])
+    for daemon in cluster.living:
+        daemon.kill()
+        shutil.rmtree(daemon.state_dir)
+        (daemon.base / "backup").rename(daemon.state_dir)
+    cluster.start_all()
+    until_causes(admin, "a", "superblocks")
+
+    for daemon in cluster.living:
+        daemon.kill()
+        daemon.state_dir.rename(daemon.base / "state.old")
+        daemon.state_dir.mkdir(mode=0o700)
+    compared = json.loads(run("mdcinspect", "--json", "compare", *admin.legs[:2]).stdout)
+    members = compared["compare"][0]["members"]
+    current = [one["device"] for one in members if one["word"] in ("wins", "resyncing")]
+    cluster.start_all()
+    until_causes(admin, "a", "unknown")
+    admin("a", "--adopt", "--force", *current)
+
+
+# --- arrays --------------------------------------------------------------------------------------
+
+
+@cures("degraded", "paused", "readonly", "The array was stopped")
+def an_administrator_has_held_it_back(admin):
+    admin.create()
+    for option, cause in (("--pause", "paused"), ("--readonly", "readonly")):
+        admin.cluster.until(lambda o=option: "in use" not in admin("b", o, "r", code=None), "idle")
+        admin.cure("c", cause)
+        healed(admin)
+    admin("b", "r", "--fail", admin.legs[1])
+    admin("b", "--zero-superblock", admin.legs[1], code=2)
+    admin.cluster.stop_array("r")
+    admin("b", "--assemble", "--run", "/dev/md/r")
+    admin("b", "r", "--remove", admin.legs[1])
+    admin("b", "--zero-superblock", admin.legs[1])
+    admin("b", "r", "--add", admin.legs[2])
+
+
+@cures("io_error", "unreadable")
+def the_last_copy_is_bad(admin):
+    cluster = admin.cluster
+    admin.create()
+    start = superblock(admin.legs[0]).data_offset_sectors
+    pools = [mark(admin, f"full-{leg.name}") for leg in admin.legs[:2]]
+    for pool in pools:
+        pool.write_text(str(start + 8192))
+    assert not qemu_io(cluster, "write 5M 4k", "c")
+    until_causes(admin, "a", "io_error")
+    for pool in pools:
+        pool.unlink()
+    admin.cure("a", "degraded")
+    cluster.until_in_sync("r")
+    assert qemu_io(cluster, "write -P 9 5M 4k", "c") and qemu_io(cluster, "read -P 9 5M 4k")
+    cluster["c"].stop()  # it would report the error for a minute
+    cluster["c"].start()
+    healed(admin)
+
+    for leg in range(2):
+        spoil(admin, leg, 2)
+    assert not qemu_io(cluster, "read 2M 4k")
+    until_causes(admin, "b", "unreadable")
+    assert qemu_io(cluster, "write -P 7 2M 4k", "b")
+
+
+@cures("member", "runner", "A member is missing", "An array does not start")
+def a_member_is_out_of_reach(admin):
+    admin.create()
+    daemon = admin.cluster.proof("c")
+    for restored in (True, False):
+        daemon.stop()
+        with fault(daemon, "eio-m1"):
+            daemon.start()
+            until_causes(admin, "c", "member", "runner")
+            if not restored:
+                admin("c", "r", "--fail", superblock(admin.legs[1]).device_uuid)
+                admin.verify(*"abc")
+        if not restored:
+            admin.cure("c", "degraded")
+        healed(admin)
+
+
+@cures("left")
+def a_node_has_left(admin):
+    configure(admin, '[policy]\nlocal_fault = "leave"')
+    admin.create()
+    daemon = roles(admin)[1]
+    for restart in (False, True):
+        with fault(daemon, "eio-m1"):
+            qemu_io(admin.cluster, "write -P 7 0 4k", daemon.name)
+            until_causes(admin, daemon.name, "left")
+        if restart:
+            daemon.stop()
+            daemon.start()
+        else:
+            admin(daemon.name, "--assemble", "r")
+        healed(admin)
+
+
+@cures("release", "Recover data without the cluster", "Interrupted adoption")
+def a_release_waits_and_only_disks_are_left(admin):
+    cluster, legs = admin.cluster, admin.legs
+    admin.create()
+    examined = subprocess.run(["mdadm", "-E", legs[0]], capture_output=True, text=True, check=False)
+    offset = int(re.search(r"Data Offset : (\d+)", examined.stdout)[1]) * 512
+    assert legs[0].read_bytes()[offset:].startswith(b"\7" * (4 << 20))
+
+    writer, other, _ = roles(admin)
+    writer.arm_freeze("superblock")
+    with command(other, "--release", "r"):
+        writer.until_frozen()
+        away = legs[1].rename(cluster.base / "away")
+        writer.thaw()
+        until_causes(admin, other.name, "release")
+        away.rename(legs[1])
+    assert not any(superblock(leg).guarded for leg in legs[:2])
+
+    writer, other, _ = roles(admin)
+    writer.arm_freeze("superblock")
+    with command(other, "--adopt", *legs[:2]):
+        writer.until_frozen()
+        writer.kill()
+    writer.start()
+
+
+@cures("Only an outdated member is visible")
+def only_an_outdated_member_is_left(admin):
+    cluster = admin.cluster
+    admin.create()
+    admin("a", "r", "--fail", admin.legs[1])
+    for daemon in cluster.living:
+        daemon.kill()
+    admin.legs[0].unlink()
+    cluster.start_all()
+    admin.until_all_show("blocked")
+    advice = "--stop and --forget the array, then --adopt --force"
+    cluster.until(lambda: advice in admin("b", "--why"), "the cure is named")
+    admin("b", "--stop", "r")
+    admin("b", "--forget", "r")
+    admin("b", "--adopt", "--force", admin.legs[1])
+    admin("b", "r", "--add", admin.legs[2])
+
+
+@cures("A superblock was overwritten", "A clone of a member is visible")
+def a_member_was_cloned_or_overwritten(admin):
+    cluster, legs = admin.cluster, admin.legs
+    admin.create()
+    cluster.stop_array("r")
+    for daemon in cluster.living:
+        daemon.kill()
+    clone = shutil.copy(legs[0], cluster.images / "clone")
+    cluster.start_all()
+    assert str(clone) in admin("b", "--assemble", "r", code=1)
+    clone.unlink()
+    admin("b", "--assemble", "r")
+    healed(admin)
+    cluster.stop_array("r")
+    with legs[0].open("r+b") as file:
+        file.write(bytes(8192))
+    admin("b", "--assemble", "--force", "/dev/md/r", *legs[:2])
+
+
+# --- resync, recovery and check ------------------------------------------------------------------
+
+
+@cures("retry", "pace", "holds", "change", "suspended")
+def a_sync_does_not_advance(admin):
+    configure(admin, "[resync]\nspeed_max_kib = 512\nwindow_min_kib = 256\nwindow_max_kib = 256")
+    admin.create()
+    writer, one, other = roles(admin)
+    with fault(writer, "refuse-sync"):
+        admin(one.name, "r", "--fail", admin.legs[1], "--add", admin.legs[2])
+        until_causes(admin, one.name, "retry")
+    until_causes(admin, one.name, "pace")
+    other.freeze()
+    until_causes(admin, one.name, "holds")
+    with command(one, "r", "--fail", admin.legs[1]):
+        until_causes(admin, one.name, "change")
+        other.thaw()
+    writer.freeze_at("copy", 0)
+    until_causes(admin, one.name, "suspended")
+    writer.thaw()
+    for name in "abc":
+        edit(admin.cluster[name].config, "speed_max_kib = 512", "speed_max_kib = 0")
+        admin(name, "--reload")
+
+
+@cures("pass")
+def nobody_owns_it(admin):
+    admin.create()
+    admin.cluster.until(lambda: "in use" not in admin("a", "--exclusive", "r", code=None), "idle")
+    admin("a", "--deactivate", "r")
+    admin("b", "r", "--fail", admin.legs[1], "--add", admin.legs[2])
+    until_causes(admin, "c", "pass")
+    admin("c", "--wait", "r")
+    admin("c", "--shared", "r")
+    admin("c", "--assemble", "r")
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
+def test_the_cure_works_and_keeps_the_data(admin, case):
+    case(admin)
+    healed(admin)
+    copies = [m.path for m in admin.cluster.detail("r").members if m.state == "in_sync"]
+    assert len(copies) == 2
+    for leg in (leg for leg in admin.legs if str(leg) in copies):
+        offset = superblock(leg).data_offset_sectors * 512
+        assert leg.read_bytes()[offset:].startswith(b"\7" * (4 << 20))
