@@ -5,6 +5,7 @@ import os
 import pytest
 
 from tests.cluster.images import data_area, superblock
+from tests.cluster.test_fork import run
 from tests.cluster.test_health import admin  # noqa: F401
 from tests.cluster.test_used_disks import qemu_io
 
@@ -62,6 +63,8 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
     assert "unreadable sectors" in admin(other, "--release", "r", code=1)
 
     cluster.stop_array("r")
+    copied = run("mdcinspect", "extract", f"--output={cluster.base / 'image'}", *legs[1:])
+    assert copied.returncode == 1 and "sectors 4096-4103" in copied.stderr
     hidden = {leg: leg.rename(cluster.base / leg.name) for leg in legs}
     admin(other, "--forget", "r")
     for leg, place in hidden.items():

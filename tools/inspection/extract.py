@@ -6,10 +6,12 @@ from contextlib import ExitStack
 from typing import Final
 
 from mdcluster.core.model import ArrayState
+from mdcluster.core.rules.bad_sectors import in_words
 from mdcluster.core.rules.geometry import shown_array_sectors, survives_without
 from mdcluster.errors import MdclusterError
 from mdcluster.md.raid import geometry_of
 from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import MetadataError, Where
 from mdcluster.metadata.scan import Scan
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.tools.inspection.report import Report, Section
@@ -20,6 +22,12 @@ STEP_SECTORS: Final = 8192
 
 class ExtractError(MdclusterError):
     """No image was made."""
+
+
+class UnreadableSectorsError(MetadataError):
+    """The image was made, but lacks the sectors that no member could supply."""
+
+    kind = "unreadable-sectors"
 
 
 def extract(found: Scan, output: str) -> Report:
@@ -47,7 +55,12 @@ def extract(found: Scan, output: str) -> Report:
     members = sorted(paths.values())
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
-    return Report(sections=[Section(text)], data=[entry])
+    report = Report(sections=[Section(text)], data=[entry])
+    if state.unreadable:
+        what = f"sectors {in_words(state.unreadable)} were unreadable in the array"
+        advice = "they hold filler, not data: restore the files that use them from a backup"
+        report.problems.append(UnreadableSectorsError(Where(output), what, advice))
+    return report
 
 
 def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
