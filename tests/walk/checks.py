@@ -2,15 +2,21 @@
 
 import time
 
-from mdcluster.control.arrays import Health, MemberWord
+from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.verbs import ArrayArgs, Verb
 from tests.cluster.images import SECTOR_BYTES
 from tests.walk.arrays import CHUNK_BYTES
 from tests.walk.model import CELL_BYTES, snapshot_problem
 from tests.walk.report import Violation
 
+HEALTH_LAG_S = 8.0
+"""A wait counts as a problem after 5 s at the latest, and the machine may be slow."""
+
 
 def check_anytime(walk, array):
     """What holds even during faults. A finding counts unless the array has changed meanwhile."""
+    for node in walk.nodes.awake_voters:
+        _healthy_means_usable(walk, array, node)
     before = walk.admin.detail(array)
     if before is None:
         return
@@ -57,6 +63,25 @@ def _health(detail):
     return "it is unhealthy without a cause" * (
         bool(detail.problems) == (detail.health is Health.HEALTHY)
     )
+
+
+def _healthy_means_usable(walk, array, node):
+    """While a node says that it serves a healthy array, reads work there and no write hangs."""
+    write, end_s = walk.clients.writing.get((node, array)), time.monotonic() + HEALTH_LAG_S
+    while True:
+        seen = walk.admin.query(node, Verb.DETAIL, ArrayArgs(array.name), ArrayDetail)
+        healthy = isinstance(seen, ArrayDetail) and seen.health is Health.HEALTHY
+        if not (healthy and node in seen.serving):
+            return
+        reads = walk.clients.run(walk.clients.sample(node, array.name, array.hot[:1])) is not None
+        hangs = write is not None and walk.clients.writing.get((node, array)) is write
+        if reads and not hangs:
+            walk.report.count("checks of health")
+            return
+        if time.monotonic() > end_s:
+            what = "a write hangs" if reads else "reads fail"
+            raise Violation(f"{array.name}: {what} on {node}, which calls it healthy: {seen}")
+        time.sleep(0.05)
 
 
 def _owners(walk, array, detail):

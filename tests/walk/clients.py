@@ -28,6 +28,7 @@ class Clients:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._tasks = []
+        self.writing = {}  # by node and array: the write that waits for its answer
 
     def __enter__(self):
         self._thread.start()
@@ -87,7 +88,9 @@ class Clients:
             while not array.quiet and ((burst := self._bursting(array)) or left > 0):
                 left -= 1
                 if not client.read_only and (burst or rng.random() < 0.5):
+                    self.writing[node, array] = object()
                     await self._write(client, rng.choice(array.hot), rng.random())
+                    del self.writing[node, array]
                 else:
                     cell = rng.choice(array.hot if rng.random() < 0.5 else array.cells)
                     lag_s = SPECTATOR_LAG_S * (node in self._nodes.topology.spectators)
@@ -95,6 +98,7 @@ class Clients:
                 await asyncio.sleep(0.002 if burst else PAUSE_S)
         except (NbdDisconnectedError, NbdRequestError):
             self._report.count("I/O interrupted")
+            self.writing.pop((node, array), None)
         finally:
             await client.abort()
 

@@ -12,6 +12,7 @@ PER_MINUTE = {
     "writes": 300,
     "reads": 300,
     "checks of members": 30,
+    "checks of health": 5,
     "snapshots checked": 0.5,
 }
 EVERY_VERB_S = 900
