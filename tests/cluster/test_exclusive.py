@@ -12,10 +12,11 @@ import pytest
 from mdcluster.hostfiles import SHARE
 from mdcluster.tools import ocf
 from tests.blocks import BLOCK_BYTES, spread
-from tests.cluster.images import assert_holds, assert_identical
-from tests.cluster.proof import FAST, ProofCluster
+from tests.cluster.images import assert_holds, assert_identical, superblock
+from tests.cluster.proof import FAST, PACED, ProofCluster
 from tests.cluster.test_adoption import done, mdcadm
 from tests.cluster.test_per_node import noisy_images, serving
+from tests.cluster.test_used_disks import qemu_io
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -140,3 +141,54 @@ def test_a_spectator_has_no_device(tmp_path):
         assert "spectator" in refusal(cluster, "c", "--activate", "r")
         done(mdcadm(cluster, "a", "--exclusive", "r", "--deactivate", "r"))
         assert serving(cluster) == ""
+
+
+def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
+    with ProofCluster(tmp_path, settings=PACED) as cluster:
+        cluster.start_all()
+        *legs, new = [cluster.image(f"m{leg}", 37) for leg in range(3)]
+        create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
+        assert qemu_io(cluster, "write -P 7 0 24M")
+        cluster.until(lambda: mdcadm(cluster, "a", "--deactivate", "r").returncode == 0, "closed")
+        done(mdcadm(cluster, "b", "r", "--fail", str(legs[1]), "--add", str(new)))
+        writer = cluster.until_synced_to("r", 4096)
+        detail = cluster.detail("r")
+        assert (detail.running, detail.nbd_uri, detail.stopped_here) == ((), "", True)
+        assert not any(path.exists() for path in cluster.sockets("r").values())
+        writer.kill()
+        other = cluster.writer().name
+        done(mdcadm(cluster, other, "--wait", "r"))
+        assert_identical([legs[0], new])
+        writer.start()
+
+        with new.open("r+b") as file:
+            file.seek(superblock(new).data_offset_sectors * 512)
+            file.write(bytes(4096))
+        assert "sectors differ" in mdcadm(cluster, other, "--scheduled-check").stderr
+        done(mdcadm(cluster, "a", "--action=repair", "r"))
+        cluster.until_synced_to("r", 4096)
+        for node in "abc":
+            plan = mdcadm(cluster, node, "--activate", "--dry-run", "r")
+            assert f"runs on: no node -> {node}" in plan.stdout, plan
+        assert "stopped" in refusal(cluster, "a", "--readonly", "r")
+        done(mdcadm(cluster, other, "--activate", "r"))
+        assert qemu_io(cluster, "read -P 7 0 24M", other)
+        assert_identical([legs[0], new])
+
+
+@pytest.mark.parametrize("verb", ["--stop", "--release", "--zero-superblock", "-CR"])
+def test_a_sync_without_an_owner_gives_way(tmp_path, verb):
+    with ProofCluster(tmp_path, 1, settings="[resync]\nspeed_max_kib = 256") as cluster:
+        cluster.start_all()
+        legs = [str(cluster.image(f"m{leg}", 37)) for leg in range(2)]
+        create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
+        done(mdcadm(cluster, "a", "--deactivate", "r"))
+        done(mdcadm(cluster, "a", "--action=check", "r"))
+        assert cluster.detail("r").sync.state == "running"
+        words = {"--stop": ["--scan"], "--release": ["r"], "-CR": ["r", "-l1", "-n2", *legs]}
+        done(mdcadm(cluster, "a", verb, *words.get(verb, legs)))
+        if verb == "--stop":
+            assert "--activate it first" in refusal(cluster, "a", "--action=check", "r")
+        else:
+            left = json.loads(mdcadm(cluster, "a", "--detail", "--scan", "--json").stdout)["arrays"]
+            assert [array["exclusive"] for array in left] == [False] * (verb == "-CR")

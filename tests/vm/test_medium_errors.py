@@ -71,3 +71,18 @@ def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
         f"dmesg | tail -n 30; {MD_STATE}"
     ).out
     guest.run("dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct", timeout_s=LIMIT_S)
+
+
+def test_after_a_failed_read_the_manual_restores_both_copies(cluster):
+    """md drops a member for an application's read, whatever the mirror can supply."""
+    guest, before = filled(cluster, 1)
+    guest.run("dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror", timeout_s=LIMIT_S)
+    cluster.until(lambda: "faulty" in cluster.members().values(), "the member is failed")
+    guest.run("mdcadm data --re-add missing", timeout_s=LIMIT_S)
+    cluster.until_in_sync()
+    guest.run("mdcadm --action=repair data", timeout_s=LIMIT_S)
+    cluster.until_in_sync()
+    assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
+    guest.run(f"echo 0 > {SCSI}/opts")
+    assert guest.run(SUM, timeout_s=LIMIT_S).out == before
+    assert not cluster.detail().unreadable
