@@ -157,6 +157,7 @@ def _run(argv: Sequence[str] | None) -> int:
     try:
         if view is EXTRACT:
             report = extract(scan(options.member), options.output)
+            problems = report.problems
         else:
             report, problems = _look(view, options.member)
     except MdclusterError as error:
