@@ -13,7 +13,7 @@ SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 
 @pytest.fixture
 def cluster(lab):
-    made = VmCluster(lab, "[resync]\nspeed_max_kib = 2048")
+    made = VmCluster(lab, "[resync]\nspeed_max_kib = 2048\n")
     made.start_all()
     yield made
     print(made.logs(50), lab.guests[0].run(MD_STATE).out)
