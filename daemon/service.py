@@ -70,6 +70,7 @@ from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.gated import GATES_LEVEL, GatedDriver
 from mdcluster.md.open import may_lose_bits, open_md
 from mdcluster.members import Members
+from mdcluster.members.overwritten import OverwrittenSectors
 from mdcluster.members.ownership import Ownership
 from mdcluster.members.places import PLACES
 from mdcluster.mesh.hello import Hello
@@ -291,14 +292,14 @@ class Service:
         owned.enter_context(told_of_threads(runtime.broken))
         history = History(settings.paths.state_dir, lambda: node.ledger.term)
         owned.callback(history.close)
-        spectator = self._place.line.spectator
+        spectator, saved = self._place.line.spectator, OverwrittenSectors(settings.paths.state_dir)
         fencing, self._reserving = await start_fencing(
             owned, settings, node, driver, members.registry, runtime.feed, self._addresses
         )
         executor = Executor(
             driver,
             members,
-            LocalArrays(me, driver, members, spectator=spectator, known=known),
+            LocalArrays(me, driver, members, spectator=spectator, known=known, overwritten=saved),
             fencing,
             runtime.feed,
             runtime.broken,

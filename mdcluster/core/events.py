@@ -270,6 +270,7 @@ class BadSectors:
 
     array: ArrayId
     ranges: Ranges
+    device: DeviceId | None = None  # which md has failed for them
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,6 +108,7 @@ class Member:
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
     returned_after: Stamp = added(ZERO, since=5)  # re-added: what the other members showed then
+    bad_sectors: Ranges = added((), since=5)  # md failed it for reads in these sectors of the array
 
 
 class SyncKind(StrEnum):
@@ -733,6 +734,7 @@ class NoteBadSectors:
     array: ArrayId
     ranges: Ranges
     unreadable: bool = False
+    device: DeviceId | None = None  # md has failed this member for them: repair them on its return
 
 
 @dataclass(frozen=True, slots=True)

@@ -130,9 +130,9 @@ class DriverEvents(Protocol):
 class BadSectorEvents(Protocol):
     """A listener may have this too."""
 
-    def bad_sectors(self, array: ArrayId, found: Ranges) -> None:
+    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         """These sectors of the array need a repair: a member could not read them, or they were
-        unreadable and have been rewritten."""
+        unreadable and have been rewritten. device: that member, if md has failed it for this."""
 
 
 class MdDriver(Protocol):

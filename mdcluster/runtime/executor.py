@@ -160,9 +160,9 @@ class Executor:
         else:
             self._queues.put(("failed", array, device), unless_preempted)
 
-    def bad_sectors(self, array: ArrayId, found: Ranges) -> None:
+    def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         """Called by the driver (BadSectorEvents)."""
-        self._feed(BadSectors(array, found))
+        self._feed(BadSectors(array, found, device))
 
     async def _is_preempted(self) -> bool:
         """Tells the core if so."""

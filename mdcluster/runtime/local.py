@@ -6,11 +6,13 @@ Thin: what is decided is in :mod:`mdcluster.md.plan`, what is written in :mod:`m
 from collections.abc import Iterable
 
 from mdcluster.core.model import ArrayId, ArrayState, Life
+from mdcluster.core.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.kernel.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRun, MissingMemberError, carry_out, plan
 from mdcluster.members import Members
+from mdcluster.members.overwritten import OverwrittenSectors
 from mdcluster.members.slots import slot_offset_sectors
 
 
@@ -25,6 +27,7 @@ class LocalArrays:
         *,
         spectator: bool = False,
         known: Iterable[ArrayState] = (),
+        overwritten: OverwrittenSectors | None = None,
     ) -> None:
         """known: the arrays as persisted when this process began.
 
@@ -35,6 +38,7 @@ class LocalArrays:
         self._driver = driver
         self._members = members
         self._spectator = spectator
+        self._overwritten = overwritten
         self._page_caches = PageCaches()
         slots = ((state.uuid, state.slot_of(me)) for state in known)
         self._used_slots = {(array, slot.index) for array, slot in slots if slot is not None}
@@ -72,6 +76,10 @@ class LocalArrays:
         if wanted and not self._spectator and (adds_bitmap or not here):
             slot_sectors = await self._own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
+        if self._overwritten and wanted and not self._spectator:
+            new = difference(state.unreadable, status.unreadable if status else ())
+            if new:
+                await self._overwritten.save(state, new, paths)
         steps = plan(
             status,
             state,

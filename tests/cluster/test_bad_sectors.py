@@ -126,3 +126,20 @@ def test_enlarged_disks_are_used_beyond_the_reach_of_the_bitmap(admin):
     cluster.stop_array("r")
     admin("a", "--assemble", "r")
     admin.verify(*"abc")
+
+
+def test_a_re_add_saves_what_it_overwrites(admin):
+    """The member missed a write to that bitmap chunk, so its copy of the sector may be outdated."""
+    cluster, legs = admin.cluster, admin.legs
+    admin.create()
+    admin("b", "r", "--fail", legs[1])
+    assert qemu_io(cluster, "write -P 7 0 4M")
+    spoil(admin, 0, 2)
+    admin("b", "r", "--re-add", legs[1])
+    cluster.until_in_sync("r")
+    assert_only_the_first_page_fails(cluster, 2)
+    (saved,) = (cluster.writer().state_dir / "overwritten").iterdir()
+    assert saved.name.startswith("r.4096.") and saved.read_bytes() == b"\7" * 4096
+    assert qemu_io(cluster, f"write -s {saved} 2M 4k", "c")
+    admin.verify(*"abc")
+    admin.until_all_show("healthy")

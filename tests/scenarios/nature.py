@@ -151,9 +151,9 @@ class Nature:
         host.unseen.discard(a)
         host.event(MemberFailed(a, d, "no space", m.Doubt.REFUSED))
 
-    def do_bad_sectors(self, name, array, mib):
-        """bad-sectors b r0 5: host b reports the first 4 KiB of MiB 5 for a repair."""
-        self._live(name).event(BadSectors(m.ArrayId(array), (_page(mib),)))
+    def do_bad_sectors(self, name, array, mib, device=None):
+        """bad-sectors b r0 5 [d1]: host b reports the first 4 KiB of MiB 5 [where md failed d1]."""
+        self._live(name).event(BadSectors(m.ArrayId(array), (_page(mib),), device))
 
     def do_unreadable(self, array, *mibs):
         """unreadable r0 5 9: no member has the first 4 KiB of these MiB, and of no others."""

@@ -27,6 +27,18 @@ BUGS = {
         lambda state, *_: replace(state, suspect=()),
         "bad-sectors",
     ),
+    "a member stays out for a bad sector": (
+        bad_sectors,
+        "_with_marks",
+        lambda state, *_: state,
+        "bad-sector-fails-member",
+    ),
+    "it returns without a repair": (
+        bad_sectors,
+        "on_return",
+        lambda state, member: state.with_member(member),
+        "bad-sector-fails-member",
+    ),
     "sizes not asked for": (
         Rounds,
         "reshape",

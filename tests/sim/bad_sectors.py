@@ -22,6 +22,7 @@ def _ranges(blocks):
 class Medium:
     def __init__(self, world):
         self.world = world
+        self._logs_sectors = False
         self._unreadable = {}  # (array UUID, block) -> whether a sync has passed it
 
     def start(self, run, seed):
@@ -29,6 +30,7 @@ class Medium:
         rng = Random(f"bad sectors {seed}")
         for _ in range(rng.randint(1, BLOCKS_AT_MOST) if rng.random() < 0.3 else 0):
             self.world.after_us(rng.randrange(1, 8_000_000), self._spoil, run, rng)
+        self._logs_sectors = rng.random() < 0.5
 
     def _spoil(self, run, rng):
         running = [(h, a) for h in self.world.hosts if h.md_up for a in h.md.arrays.values()]
@@ -45,6 +47,12 @@ class Medium:
     def _rewrite(self, host, uuid, block):
         self._unreadable.pop((uuid, block), None)
         host.event(BadSectors(uuid, _ranges([block])))
+
+    def read_failed(self, array, device):
+        """md has failed the member; in some worlds the kernel log has the sector."""
+        if self._logs_sectors and self.world.quirks.kernel_md:
+            self.world.load["members failed for a bad sector"] += 1
+            array.host.event(BadSectors(array.uuid, _ranges([0]), device))
 
     def met(self, array, blocks):
         """By a step: what is unreadable, and whether the driver may pass it."""

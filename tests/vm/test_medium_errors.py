@@ -73,16 +73,21 @@ def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
     guest.run("dd if=/dev/zero of=/dev/md/data bs=4k count=1 oflag=direct", timeout_s=LIMIT_S)
 
 
-def test_after_a_failed_read_the_manual_restores_both_copies(cluster):
-    """md drops a member for an application's read, whatever the mirror can supply."""
-    guest, before = filled(cluster, 1)
-    guest.run("dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror", timeout_s=LIMIT_S)
-    cluster.until(lambda: "faulty" in cluster.members().values(), "the member is failed")
-    guest.run("mdcadm data --re-add missing", timeout_s=LIMIT_S)
-    cluster.until_in_sync()
-    guest.run("mdcadm --action=repair data", timeout_s=LIMIT_S)
-    cluster.until_in_sync()
+@pytest.mark.parametrize("level", [1, 10])
+def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, level):
+    guest, before = filled(cluster, level)
+    # A clean stop clears the bitmap, whose one chunk covers both bad sectors.
+    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
+    seen = len(cluster.events("node1", "sync_finished"))
+    read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
+    guest.run(read, timeout_s=LIMIT_S)
+
+    def repairs():
+        finished = cluster.events("node1", "sync_finished")[seen:]
+        return [one for one in finished if one["sync"] == "repair"]
+
+    cluster.until(repairs, "the member is back, and a range is repaired")
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
     guest.run(f"echo 0 > {SCSI}/opts")
-    assert guest.run(SUM, timeout_s=LIMIT_S).out == before
     assert not cluster.detail().unreadable
+    assert guest.run(SUM, timeout_s=LIMIT_S).out == before

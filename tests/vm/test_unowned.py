@@ -6,29 +6,40 @@ from tests.cluster.images import assert_identical
 from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
+from tests.vm.test_udev import RULES
 
 LAB = {"nodes": 1, "disks": tuple(Disk(f"d{n}", 32) for n in range(1, 4)), "udev": True}
 SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 
 
-@pytest.fixture
-def cluster(lab):
-    made = VmCluster(lab, "[resync]\nspeed_max_kib = 2048\n")
+@pytest.fixture(scope="module")
+def started(booted_lab):
+    guest = booted_lab.guests[0]
+    guest.run(f"cp {RULES} /etc/udev/rules.d/ && udevadm control -R")
+    made = VmCluster(booted_lab, "[resync]\nspeed_max_kib = 2048\n")
     made.start_all()
-    yield made
-    print(made.logs(50), lab.guests[0].run(MD_STATE).out)
+    return made
+
+
+@pytest.fixture
+def cluster(started):
+    guest = started.lab.guests[0]
+    yield started
+    print(started.logs(50), guest.run(MD_STATE).out)
+    guest.run("mdcadm --stop data; mdcadm --zero-superblock /dev/mapper/d?", timeout_s=LIMIT_S)
 
 
 @pytest.mark.parametrize("level", [1, 10])
-def test_it_recovers_across_a_restart_and_gives_way(lab, cluster, level):
-    guest = lab.guests[0]
+def test_it_recovers_across_a_restart_and_gives_way(cluster, level):
+    guest = cluster.lab.guests[0]
 
     def run(command):
         return guest.run(command, timeout_s=LIMIT_S).out
 
     def assert_hidden():
-        run("udevadm settle; test $(blockdev --getsz /dev/md_data) = 0 -a ! -e /dev/md/data")
-        assert "ID_FS_TYPE" not in run("udevadm info /dev/md_data")
+        assert run("udevadm settle; blockdev --getsz /dev/md_data") == "0\n"
+        known = run("udevadm info /dev/md_data")
+        assert "ID_FS_TYPE" not in known and "SYSTEMD_READY=0" in known, known
         assert not guest.run("mdcadm --wait-ready --timeout=0 data", check=False).ok
 
     disks = "/dev/mapper/d1 /dev/mapper/d2"

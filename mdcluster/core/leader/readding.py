@@ -1,7 +1,8 @@
 """When the writer re-adds members that I/O errors have failed.
 
 `[policy] re_add_after_site_loss` covers those that have a site, or were lost with a node or a site
-link; `auto_re_add` covers all.
+link; `auto_re_add` covers all. One that md has failed for a bad sector always returns, and soon:
+until then, a bad sector on its mirror has no other copy.
 
 An attempt is an ordinary ReAddMember: every node must reach the member, and the bitmaps must cover
 what it missed. The backoff is not replicated, so another writer starts with the shortest delay.
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from mdcluster.core.env import Env
 from mdcluster.core.model import ArrayState, DeviceId, Member, ReAddMember, Stamp
 
+BAD_SECTOR_DELAY_MS = 1000
 RETRY_MAX_MS = 60_000
 """Longest interval between attempts while a member is unreachable."""
 DELAY_MAX_MS = 3_600_000
@@ -38,16 +40,15 @@ class ReAdder:
 
     def next_attempt(self, state: ArrayState, *, unowned: bool = False) -> ReAddMember | None:
         """The proposal that is due now, which then counts as attempted."""
-        if self.delay_ms is None or state.still or not (state.running or unowned):
+        if state.still or not (state.running or unowned):
             return None
         now_ms = self._env.now_ms
         for member in state.members:
-            covered = member.site or member.site_loss or not self.only_after_site_loss
-            if not (member.io_error and covered):
+            if (delay_ms := self._first_delay_ms(member)) is None:
                 continue
             backoff = self._backoffs.get(member.device)
             if backoff is None or backoff.failure != member.left_at:
-                backoff = self._schedule(state, member, self.delay_ms)
+                backoff = self._schedule(state, member, delay_ms)
             backoff.last_faulty_ms = now_ms
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
@@ -55,6 +56,12 @@ class ReAdder:
                 backoff.due_ms = now_ms + backoff.retry_ms if member.by_bitmap else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None
+
+    def _first_delay_ms(self, member: Member) -> int | None:
+        if member.io_error and member.bad_sectors:
+            return BAD_SECTOR_DELAY_MS
+        covered = member.site or member.site_loss or not self.only_after_site_loss
+        return self.delay_ms if member.io_error and covered else None
 
     def _schedule(self, state: ArrayState, member: Member, first_ms: int) -> _Backoff:
         now_ms = self._env.now_ms

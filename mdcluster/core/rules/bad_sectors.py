@@ -1,6 +1,8 @@
 """Sectors that cannot be read (docs/adr/0028-bad-sectors.md). Pure.
 
 * `suspect`: a read has failed there on some member. The writer repairs these ranges one by one.
+* `Member.bad_sectors`: md has failed that member for such a read. It is re-added at once, and they
+  become suspect.
 * `unreadable`: no member in sync has the data. A recovery writes poison in its place, but only
   after the range is committed, so that no node can take the poison for data.
 * A range leaves `unreadable` only when a repair has found all of it on every member in use.
@@ -10,13 +12,14 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core import ranges
-from mdcluster.core.model import ArrayState, NoteBadSectors
+from mdcluster.core.model import ArrayState, DeviceId, Member, NoteBadSectors
 from mdcluster.core.ranges import Range, Ranges
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.crash_repair import with_full_recovery
 from mdcluster.core.rules.geometry import array_size_sectors, needs_sync
 
 SUSPECT_MAX: Final = 8
+MARKS_MAX: Final = 2
 UNREADABLE_MAX: Final = 32
 UNREADABLE_MAX_SECTORS: Final = 32 * 2048
 """These fit into md's list of bad blocks, and into the page that sysfs shows of it."""
@@ -31,9 +34,25 @@ def note(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
         if why := too_many(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
+    if change.device is not None:
+        return _with_marks(state, change.device, found)
     if ranges.intersection(ranges.intersection(found, span_of(state)), state.unreadable):
         state = replace(state, sync=None)  # rewritten, perhaps after the repair has read it
     return _with_suspects(state, found)
+
+
+def _with_marks(state: ArrayState, device: DeviceId, found: Ranges) -> ArrayState:
+    """The report may come before the member's failure, or after it."""
+    if (member := state.member(device)) is None:
+        return state
+    marks = ranges.union(member.bad_sectors, found)[:MARKS_MAX]  # a later read reports the rest
+    return state.with_member(replace(member, bad_sectors=marks))
+
+
+def on_return(state: ArrayState, member: Member) -> ArrayState:
+    """Its bad sectors are repaired once it has recovered."""
+    state = state.with_member(replace(member, bad_sectors=()))
+    return _with_suspects(state, member.bad_sectors)
 
 
 def too_many(unreadable: Ranges) -> str:

@@ -14,6 +14,7 @@ from dataclasses import replace
 
 from mdcluster.core.model import ArrayState, FailMember, Member, MemberState, Stamp
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules import bad_sectors
 from mdcluster.core.rules.geometry import copy_orders, needs_sync, vacant_roles
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.snapshots import free_roles
@@ -93,7 +94,7 @@ def on_return(state: ArrayState, member: Member) -> ArrayState:
         member = replace(member, by_bitmap=False)
     elif member.unverified:
         state = replace(state, repair_sectors=0)
-    return state.with_member(replace(member, last_role=-1))
+    return bad_sectors.on_return(state, replace(member, last_role=-1))
 
 
 def _is_behind(state: ArrayState, role: int) -> bool:

@@ -250,13 +250,13 @@ class KernelDriver:
     def _watch(self, target: KernelArray) -> Watch:
         loop, array = asyncio.get_running_loop(), target.md.state.uuid
 
-        def tell(found: Ranges) -> None:
+        def tell(found: Ranges, device: DeviceId | None) -> None:
             for listener in list(self._listeners):
                 if isinstance(listener, BadSectorEvents):
-                    listener.bad_sectors(array, found)
+                    listener.bad_sectors(array, found, device)
 
         return Watch(
-            target, self._reporter(array), lambda found: _in_loop(loop, partial(tell, found))
+            target, self._reporter(array), lambda *report: _in_loop(loop, partial(tell, *report))
         )
 
     def _reporter(self, array: ArrayId) -> Report:

@@ -26,6 +26,7 @@ from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached, status_of
 from mdcluster.md.kernel.failure import Phase
+from mdcluster.md.kernel.read_errors import failed_reads, kernel_log
 from mdcluster.md.kernel.state import SAMPLE_GAP_S
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 
@@ -51,7 +52,7 @@ class Watch:
         self,
         array: KernelArray,
         report: Report,
-        report_bad_sectors: Callable[[Ranges], None] = lambda _: None,
+        report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
     ) -> None:
         self._array = array
         self._report_bad_sectors = report_bad_sectors
@@ -110,7 +111,7 @@ class Watch:
         with contextlib.suppress(DriverError):  # a member is being removed
             marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
             if marks != self._marks and (rewritten := self._array.bad_blocks.rewritten()):
-                self._report_bad_sectors(rewritten)
+                self._report_bad_sectors(rewritten, None)
             self._marks = marks
 
     def _check_frozen(self) -> None:
@@ -136,6 +137,12 @@ class Watch:
             elif self._told.get(member.device) != told:
                 self._told[member.device] = told
                 self._report(member.device, why, doubt)
+                if doubt is Doubt.MISSED and member.gate:  # no path error gets past a gate
+                    self._report_failed_reads(member)
+
+    def _report_failed_reads(self, member: Attached) -> None:
+        if found := failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name):
+            self._report_bad_sectors(found, member.device)
 
     def _why_failed(self, member: Attached) -> tuple[str, Doubt]:
         """'' while it works, or while the failure is known by a commit."""
