@@ -91,3 +91,20 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
     guest.run(f"echo 0 > {SCSI}/opts")
     assert not cluster.detail().unreadable
     assert guest.run(SUM, timeout_s=LIMIT_S).out == before
+
+
+def test_a_check_costs_no_member(cluster):
+    """Before Linux 6.8 md fails one, which then returns."""
+    guest, before = filled(cluster, 1)
+    guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
+    seen = len(cluster.events("node1", "sync_finished"))
+    guest.run("mdcadm --action=check data", timeout_s=LIMIT_S)
+
+    def ended():
+        finished = cluster.events("node1", "sync_finished")[seen:]
+        return any(one["sync"] in ("check", "repair") for one in finished)
+
+    cluster.until(ended, "the check, or the repair of its window, has ended")
+    assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
+    guest.run(f"echo 0 > {SCSI}/opts")
+    assert guest.run(SUM, timeout_s=LIMIT_S).out == before
