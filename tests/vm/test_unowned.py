@@ -51,6 +51,7 @@ def test_it_recovers_across_a_restart_and_gives_way(cluster, level):
     assert_hidden()
     cluster.kill("node1")
     cluster.start("node1")
+    cluster.writer()
     assert_hidden()
     run("mdcadm --wait data")
     assert cluster.members() == {"d1": "in_sync", "d2": "faulty", "d3": "in_sync"}
