@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -23,3 +24,14 @@ def test_a_change_that_goes_ahead_during_a_copy_is_caught(monkeypatch):
     monkeypatch.setattr(Keeper, "is_still", lambda *_: True)
     path = Path(__file__).with_name("pause.txt")
     assert Runner(path).run() != path.read_text()
+
+
+def test_a_claim_before_the_first_apply_is_caught(monkeypatch):
+    in_use = Replica.in_use
+    monkeypatch.setattr(
+        Replica,
+        "in_use",
+        lambda self, array, one: array in self.states and in_use(self, array, one),
+    )
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("re-add-after-restart.txt")).run()

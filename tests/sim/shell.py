@@ -88,7 +88,7 @@ class ArrayShell(Copying):
         self.world = host.world
         self.queues: dict[str, deque[Callable[[], None]]] = {}
         self.busy: set[str] = set()
-        self.nonces: dict[int, list[Disk]] = {}
+        self.nonces: dict[int, list[tuple[Disk, bytes]]] = {}
         self.stopped: dict[ArrayId, StoppedArray] = {}
         self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
@@ -139,8 +139,9 @@ class ArrayShell(Copying):
 
     def add(self, effect: Effect) -> None:
         if isinstance(effect, DropNonces):
-            for disk in self.nonces.pop(effect.op, []):
-                disk.drop_nonce()
+            for disk, nonce in self.nonces.pop(effect.op, []):
+                if disk.nonce == nonce:  # as members/nonces.py: not that of a later claim
+                    disk.drop_nonce()
             return
         if isinstance(effect, ForgetPrepared):
             self._forget(effect.op)
@@ -277,7 +278,7 @@ class ArrayShell(Copying):
                 disk.drop_nonce()
             claimed = []
         else:
-            self.nonces[effect.op] = disks
+            self.nonces[effect.op] = [(disk, disk.nonce) for disk in disks]
         self.done(effect, NoncesWritten(effect.op, problem, tuple(claimed)))
 
     def _claim(self, effect: WriteNonces, member: NewMember, disk: Disk) -> str:
@@ -309,7 +310,7 @@ class ArrayShell(Copying):
             problem = GATE_SHUT
         elif disk is None or disk.plain or not disk.writes_for(self.host.index):
             problem = f"{effect.path}: not to be found, or cannot be written"
-        elif disk.before_nonce and any(disk in disks for disks in self.nonces.values()):
+        elif disk.before_nonce and any(disk is d for held in self.nonces.values() for d, _ in held):
             problem = f"{effect.path}: is just being taken"
         else:
             self.world.check.erased(self.host, disk)

@@ -383,12 +383,14 @@ class Replica:
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
         """Whether md here has the device as a good member, or its failure was not released yet."""
+        if array in self._unsure and array in self._ledger.entries:  # also before the first apply
+            return True
         state = self.states.get(array)
         if state is None or self._env.me not in state.running:
             return False
         member = state.member(device)
         good = member is not None and member.state is not MemberState.FAULTY
-        return good or device in self._held_by.get(array, set()) or array in self._unsure
+        return good or device in self._held_by.get(array, set())
 
     def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
         """Failed members whose failure some node may not have applied."""
