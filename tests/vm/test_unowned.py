@@ -16,7 +16,9 @@ SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 def started(booted_lab):
     guest = booted_lab.guests[0]
     guest.run(f"cp {RULES} /etc/udev/rules.d/ && udevadm control -R")
-    made = VmCluster(booted_lab, "[resync]\nspeed_max_kib = 2048\n")
+    made = VmCluster(
+        booted_lab, "[resync]\nspeed_max_kib = 256\nwindow_min_kib = 1024\nwindow_max_kib = 1024\n"
+    )
     made.start_all()
     return made
 
@@ -36,6 +38,10 @@ def test_it_recovers_across_a_restart_and_gives_way(cluster, level):
     def run(command):
         return guest.run(command, timeout_s=LIMIT_S).out
 
+    def limit(kib):
+        run(f"sed -i 's/^speed_max_kib.*/speed_max_kib = {kib}/' /etc/mdcluster.toml")
+        run("mdcadm --reload")
+
     def assert_hidden():
         assert run("udevadm settle; blockdev --getsz /dev/md_data") == "0\n"
         known = run("udevadm info /dev/md_data")
@@ -53,11 +59,13 @@ def test_it_recovers_across_a_restart_and_gives_way(cluster, level):
     cluster.start("node1")
     cluster.writer()
     assert_hidden()
-    run("mdcadm --wait data")
+    limit(0)
+    cluster.until_in_sync()
     assert cluster.members() == {"d1": "in_sync", "d2": "faulty", "d3": "in_sync"}
     cluster.until(lambda: "md_data" not in run("cat /proc/mdstat"), "it is stopped again")
     assert_identical([cluster.image("d1"), cluster.image("d3")])
 
+    limit(256)
     run("mdcadm --action=check data")
     assert_hidden()
     run("mdcadm --activate --dry-run data && mdcadm --activate data")
