@@ -8,6 +8,8 @@ from tests.vm.conftest import MD_STATE
 from tests.vm.lab import Disk
 from tests.vm.test_udev import RULES
 
+pytestmark = pytest.mark.kernel("6.12")
+
 LAB = {"nodes": 1, "disks": tuple(Disk(f"d{n}", 32) for n in range(1, 4)), "udev": True}
 SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 
