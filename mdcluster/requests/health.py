@@ -111,8 +111,8 @@ class Assessment:
         view, found = self._view, self._about(state.name)
         is_voter = view.cluster.voter(view.me.node) is not None
         wanted_here = state.is_started_on(view.me.node) if is_voter else state.active
-        if state.active:
-            health = Health.BLOCKED if wanted_here else Health.DEGRADED
+        if state.active or state.sync_only:
+            health = Health.BLOCKED if wanted_here or state.sync_only else Health.DEGRADED
             found += [(health, wait) for wait in self._of_node]
         for name in serving:  # a node without a lease serves nothing
             waits = (wait for _, wait in self._by_subject.get(name, ()))
