@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
@@ -35,3 +36,9 @@ def test_a_claim_before_the_first_apply_is_caught(monkeypatch):
     )
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("re-add-after-restart.txt")).run()
+
+
+def test_a_join_with_the_array_of_before_the_fence_is_caught(monkeypatch):
+    monkeypatch.setattr(Departures, "still_runs", lambda *_: False)
+    path = Path(__file__).with_name("join-after-fence.txt")
+    assert Runner(path).run() != path.read_text()

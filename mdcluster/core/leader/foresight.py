@@ -87,6 +87,10 @@ class Foresight:
             to(refusal)
             return
 
+        if (stop := self._stop_before(change)) is not None and stop.node == change.node:
+            runner = tuple(x for x in self._preparing.candidates() if x.node == stop.node)
+            to(self._plan(track, asks, Opened(runner, ())))  # it has every member open
+            return
         if asks[0].proposal in self._opening:
             return
         self._opening.add(asks[0].proposal)

@@ -208,6 +208,12 @@ class Departures:
         self._replica.leaving(array)
         self._env.emit(LeaveArray(array, force))
 
+    def still_runs(self, array: ArrayId) -> bool:
+        """Whether md may run it here, whatever has been committed since."""
+        applied = self._replica.states.get(array)
+        runs = applied is not None and self._replica.runs(applied)
+        return runs or array in self._replica.inherited
+
     def leave_all(self, why: str) -> None:
         for array in self._replica.running:
             self.leave(array, why)

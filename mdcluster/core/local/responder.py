@@ -21,6 +21,7 @@ from mdcluster.core.model import ArrayId, DeviceId, Life, NodeId
 from mdcluster.core.rounds import ROUNDS_MAX
 
 TIMER = "prepared"
+STILL_RUNS = "this node has not stopped the array since it was dropped from it; unmount it there"
 SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists it as a voter"
 
 
@@ -103,6 +104,10 @@ class Responder:
                 f"this node left the array ({why}); run mdcadm --assemble on it, or restart its "
                 "daemon"
             )
+        opens = bool(msg.claims) and not any(claim.nonce for claim in msg.claims)
+        if opens and self._departures.still_runs(msg.array):
+            # A write from before its fence could be acknowledged, though a resync has undone it.
+            return STILL_RUNS
         return ""
 
     def on_prepared(self, ev: Prepared) -> None:
