@@ -252,7 +252,7 @@ class GatedShell(ArrayShell):
         """The Apply that waits may be an earlier one than that of the failure."""
         array = self.md(effect.array)
         holding = {leg for _, _, leg in array.parked} if array else ()
-        for leg in [x for x in array.legs if x in holding and not x.faulty] if holding else ():
+        for leg in [x for x in array.legs if x in holding] if holding else ():
             gate = array.gates[leg]
             due = effect.free or self.host.clock_ms() - gate.entered_ms >= STUCK_S * 1000
             if leg.device in effect.failed and gate.phase is Phase.ISOLATED and due:
