@@ -89,11 +89,12 @@ class Sync:
         planned = sum(_length(stretch) for stretch in self._stretches(plan))
         self._broken, self._copied, self._mismatched = False, 0, 0
         self._unreadable = ()
+        listed = self._array.bad_sectors.unreadable  # what is listed later may have been skipped
         self._refuse_if_pending()
         stretches = self._stretches(plan)
         await _all_of(self._work(stretches) for _ in range(DEPTH))
         self._refuse_if_stopped()
-        if difference(self._unreadable, self._array.bad_sectors.unreadable):
+        if difference(self._unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, planned, 0, at, unreadable=self._unreadable)
         if self.kind is not SyncKind.CHECK:

@@ -251,10 +251,11 @@ class KernelSync:
         extents = [(self._at_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
             extents = list(slot.needed_in(*extents[0]))
+        listed = self._array.bad_blocks.unreadable  # what is listed later may have been skipped
         copied, found, unreadable = self._copy_held(extents)
         self._refuse_if_stopped()
         self._refuse_if_pending()
-        if difference(unreadable, self._array.bad_blocks.unreadable):
+        if difference(unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, copied, 0, at, unreadable=unreadable)
         if slot is not None and self.kind is not SyncKind.CHECK:

@@ -14,6 +14,7 @@ from mdcluster.core.model import DeviceId, Member, MemberState, SyncKind
 from mdcluster.md import buffers, member_io
 from mdcluster.md.driver import ArrayBusyError, DriverError, MemberLostError
 from mdcluster.md.embedded import array as embedded_array
+from mdcluster.md.embedded.sync import Sync
 from mdcluster.md.faults import Access, Direction, Purpose
 from tests.unit.md.embedded_lab import DEADLINE_S, EmbeddedLab, reached
 from tests.unit.md.port_suite import (
@@ -451,6 +452,27 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
     with pytest.raises(DriverError, match="pending"):
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
     assert lab.driver.status(ARRAY).sync_completed_sectors == 0
+
+
+async def test_a_range_that_is_listed_during_a_step_is_copied_again(lab, monkeypatch):
+    """The step has skipped it, since poison may be written only where it is listed."""
+    lost, salvage = ((0, 1),), Sync._salvage
+
+    def bad_sector(access):
+        if access.lo_sectors == 2048:
+            raise OSError(errno.EIO, "bad sector")
+
+    async def listed_afterwards(sync, piece):
+        await salvage(sync, piece)
+        await lab.driver.set_unreadable(ARRAY, lost)
+
+    await lab.start(array())
+    for number in (0, 1):
+        lab.before(device(number), bad_sector, Direction.READ, Purpose.COPY)
+    monkeypatch.setattr(Sync, "_salvage", listed_afterwards)
+    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
+    assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]
 
 
 async def test_a_step_is_complete_only_when_flushed(lab: EmbeddedLab) -> None:

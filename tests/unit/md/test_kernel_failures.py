@@ -530,6 +530,19 @@ def test_a_member_that_refuses_what_the_driver_copies_has_failed(bits: Bits, num
         sync.limit(SIZE_SECTORS)
 
 
+def test_a_range_that_is_listed_during_a_step_is_copied_again(bits, monkeypatch):
+    """The step has skipped it, since poison may be written only where it is listed."""
+    start, sync = SIZE_SECTORS // 2, bits.sync()
+    lost = ((start, start + 8),)
+
+    def copy_range(*_):
+        bits.array.bad_blocks.unreadable = lost
+        return 0, 0, lost
+
+    monkeypatch.setattr("mdcluster.md.kernel.sync.copy_range", copy_range)
+    assert [sync.limit(SIZE_SECTORS).position_sectors for _ in range(2)] == [start, SIZE_SECTORS]
+
+
 def test_but_not_the_last_one_that_has_the_data(bits: Bits) -> None:
     bits.array.table.members[device(1)].failed = True
     sync = bits.sync()
