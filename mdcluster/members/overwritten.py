@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from mdcluster.core.model import ZERO, ArrayState, DeviceId, Member, MemberState
+from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
 from mdcluster.core.ranges import Ranges
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.salvage import SECTOR_BYTES, has_poison
@@ -34,7 +34,7 @@ class OverwrittenSectors:
     async def save(self, state: ArrayState, new: Ranges, paths: Mapping[DeviceId, str]) -> None:
         """Before the driver learns of these ranges. A failure does not stop the recovery."""
         for member in state.members:
-            returns = member.state is MemberState.RECOVERING and member.returned_after != ZERO
+            returns = member.state is MemberState.RECOVERING and member.by_bitmap
             if not returns or (path := paths.get(member.device)) is None:
                 continue
             try:

@@ -76,7 +76,9 @@ class LocalArrays:
         if wanted and not self._spectator and (adds_bitmap or not here):
             slot_sectors = await self._own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
-        if self._overwritten and wanted and not self._spectator:
+        # The kernel's md has overwritten them already, unless its driver expected bad sectors.
+        intact = bool(state.suspect) or not self._driver.outlives_daemon
+        if self._overwritten and wanted and intact and not self._spectator:
             new = difference(state.unreadable, status.unreadable if status else ())
             if new:
                 await self._overwritten.save(state, new, paths)

@@ -108,3 +108,23 @@ def test_a_check_costs_no_member(cluster):
     assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
     guest.run(f"echo 0 > {SCSI}/opts")
     assert guest.run(SUM, timeout_s=LIMIT_S).out == before
+
+
+def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster):
+    """The array is being written, so the bitmap cannot vouch for that copy."""
+    guest, _ = filled(cluster, 1)
+    guest.run(f"echo 0 > {SCSI}/opts; dd if=/dev/md/data of=/tmp/all bs=1M iflag=direct")
+    rewrite = "dd if=/tmp/all of=/dev/md/data bs=4k count=1 oflag=direct"
+    writing = guest.spawn("writing", f"while {rewrite}; do sleep 0.5; done")
+    read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
+    guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=LIMIT_S)
+    cluster.until(lambda: bool(cluster.detail().unreadable), "the mirror's sector is listed")
+    cluster.until_in_sync()
+    writing.kill()
+    ((first, count),) = cluster.detail().unreadable
+    saved = f"/var/lib/mdcluster/overwritten/data.{first}.*"
+    guest.run(f"dd if=/tmp/all skip={first} count={count} | cmp - {saved}")
+    guest.run(f"echo 0 > {SCSI}/opts")
+    guest.run(f"dd if=$(ls {saved}) of=/dev/md/data oflag=direct bs=512 seek={first} count={count}")
+    cluster.until(lambda: not cluster.detail().unreadable, "the range is off the list")
+    guest.run("dd if=/dev/md/data bs=1M iflag=direct | cmp - /tmp/all", timeout_s=LIMIT_S)

@@ -21,6 +21,7 @@ class BadBlocks:
     table: MemberTable
     unreadable: Ranges = ()  # as committed, in sectors of the array
     window: Range | None = None  # which md was allowed to copy last, until its sync is stopped
+    suspected: bool = False  # the committed state has sectors to repair
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         self.avoid(ranges.difference(unreadable, self.unreadable))

@@ -399,6 +399,7 @@ class KernelDriver:
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
             running.after_crash = is_repairing(state) and not span_of(state)
+            running.array.bad_blocks.suspected = bool(state.suspect)
             running.array.failures.committed(state)
 
     async def release_gates(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:

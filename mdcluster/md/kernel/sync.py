@@ -129,7 +129,9 @@ class KernelSync:
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.table.members.values())
         if self.kind is SyncKind.RECOVER:
             takes_spare = has_spare and bool(array.table.vacant)
-            return takes_spare or (self.by_bitmap and array.md.geometry.level == 10)
+            # md overwrites the target even where it cannot read the source (sync_request_write).
+            careful = array.md.geometry.level == 10 or array.bad_blocks.suspected
+            return takes_spare or (self.by_bitmap and careful)
         short = bool(array.table.vacant) and (array.md.geometry.level == 10 or has_spare)
         return short or bool(array.table.recovering)
 
