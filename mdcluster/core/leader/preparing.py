@@ -127,7 +127,7 @@ class Preparing:
             return Kind.CLAIM, self._users(state)
         if isinstance(change, StartArray) and not _on_node(set(state.running), change.node):
             return Kind.OPEN, _on_node(self.candidates(), change.node)
-        if isinstance(change, JoinRunner):
+        if isinstance(change, JoinRunner) and change.life not in self._running(state):
             return Kind.OPEN, {change.life}
         if isinstance(change, SetSize) and change.data_sizes:
             return Kind.RESHAPE, self._users(state)
