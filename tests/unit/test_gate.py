@@ -129,6 +129,7 @@ def test_another_thread_sees_a_grant_whole_or_not_at_all(clock: Clock) -> None:
 
 # What may open a file for writing, and what keeps it from a member without the gate.
 WRITERS = {
+    "mdcluster/members/overwritten.py": "old contents of sectors, in the state directory",
     "mdcluster/members/places.py": "where members were last, in the state directory",
     "mdcluster/metadata/device.py": "DeviceWriter: asks its check before each write",
     "mdcluster/md/member_io.py": "the data path: copying asks the gate, see embedded_sync.py",

@@ -33,7 +33,7 @@ def open_members(op):
 )
 def test_a_stop_and_another_round_are_never_carried_out_in_reverse(messages, carried_out):
     env = Env(N2, "two", Timing(), seed=2)
-    departures = MagicMock(shutting_down=False, left={})
+    departures = MagicMock(shutting_down=False, left={}, still_runs=lambda _: False)
     responder = Responder(
         env, departures, MagicMock(), in_use=lambda *_: False, spectator=lambda: False
     )
