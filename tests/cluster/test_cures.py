@@ -35,7 +35,7 @@ ELSEWHERE = {
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
     "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_goes",
     "md_hangs": "vm/test_proofs.py::test_follower_killed",
-    "A member is visible by two paths": "vm/test_multipath.py::test_one_path_then_a_whole_box",
+    "A member is visible by two paths": "vm/test_cures.py::test_a_full_disk",
 }
 
 
