@@ -192,3 +192,20 @@ def test_a_sync_without_an_owner_gives_way(tmp_path, verb):
         else:
             left = json.loads(mdcadm(cluster, "a", "--detail", "--scan", "--json").stdout)["arrays"]
             assert [array["exclusive"] for array in left] == [False] * (verb == "-CR")
+
+
+def test_without_an_owner_a_missing_member_is_named_and_a_stop_lasts(tmp_path):
+    with ProofCluster(tmp_path, 1, settings='[policy]\nstop = "node"') as cluster:
+        cluster.start_all()
+        legs = [cluster.image(f"m{leg}", 13) for leg in range(2)]
+        create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
+        done(mdcadm(cluster, "a", "--deactivate", "r"))
+        away = legs[1].rename(cluster.base / "away")
+        assert "missing" in refusal(cluster, "a", "--action=check", "r")
+        assert "a is missing" in cluster.why()
+        assert [m.state for m in cluster.detail("r").members] == ["in_sync"] * 2
+        away.rename(legs[1])
+        done(mdcadm(cluster, "a", "--stop", "--all-nodes", "r"))
+        assert "--activate it first" in refusal(cluster, "a", "--action=check", "r")
+        for verb in ("--activate", "--deactivate", "--action=check"):
+            done(mdcadm(cluster, "a", verb, "r"))
