@@ -13,6 +13,7 @@ from typing import Final
 
 from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
 from mdcluster.core.ranges import Ranges
+from mdcluster.files import sync_dir
 from mdcluster.md.raid import geometry_of
 from mdcluster.md.salvage import SECTOR_BYTES, has_poison
 from mdcluster.metadata.device import DeviceReader
@@ -57,10 +58,14 @@ class OverwrittenSectors:
     def _write(self, state: ArrayState, sector: int, member: Member, data: bytes) -> None:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         target = self._folder / f"{state.name}.{sector}.{member.device}"
-        with target.open("wb") as file:
+        unfinished = target.with_name(f".{target.name}")
+        with unfinished.open("wb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
+        unfinished.rename(target)
+        for folder in (self._folder, self._folder.parent):  # before the only other copy goes
+            sync_dir(folder)
         log.warning(
             "array %s: sector %d is unreadable; the re-added member's data for it, which may be "
             "outdated, is saved in %s",
