@@ -34,8 +34,11 @@ ELSEWHERE = {
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
     "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_goes",
-    "md_hangs": "vm/test_proofs.py::test_follower_killed",
     "A member is visible by two paths": "vm/test_cures.py::test_a_full_disk",
+}
+NOT_RUN = {
+    "md_hangs",  # no fault makes md hang on demand
+    "Interrupted adoption",  # only the repeated command runs, not the steps after udev's assembly
 }
 
 
@@ -342,7 +345,7 @@ def a_node_has_left(admin):
         healed(admin)
 
 
-@cures("release", "Recover data without the cluster", "Interrupted adoption")
+@cures("release", "Recover data without the cluster")
 def a_release_waits_and_only_disks_are_left(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()

@@ -1,21 +1,21 @@
-"""Every cause and every procedure of TROUBLESHOOTING.md has a test that runs its cure."""
+"""Every cause and every procedure of TROUBLESHOOTING.md has a test of its cure, or is listed."""
 
 import re
 from pathlib import Path
 
 from mdcluster.core.waits import Cause
-from tests.cluster.test_cures import CASES, ELSEWHERE
+from tests.cluster.test_cures import CASES, ELSEWHERE, NOT_RUN
 
 TESTS = Path(__file__).parents[1]
 
 
-def test_every_cure_is_run():
+def test_no_cure_is_forgotten():
     guide = (TESTS.parent / "docs/TROUBLESHOOTING.md").read_text()
     procedures = guide[guide.index("## Lost quorum") :]
     headings = re.findall(r"^#+ (.+)", procedures, re.MULTILINE)
     reasons = re.findall(r"^\* \*\*([^,.*]+)", procedures, re.MULTILINE)
     covered = {topic for topics in CASES.values() for topic in topics} | ELSEWHERE.keys()
-    assert covered == {*Cause, *headings, *reasons}
+    assert covered == {*Cause, *headings, *reasons} - NOT_RUN
     for place in ELSEWHERE.values():
         path, name = place.split("::")
         assert f"def {name}" in (TESTS / path).read_text()
