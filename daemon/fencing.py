@@ -69,6 +69,7 @@ async def start_fencing(
             settings.timing,
             observer,
             host_up=lambda name: host_answers(addresses(name)),
+            abort=settings.fence.preempt_abort,
         )
         # Arrays that run already get no prepare round.
         if driver.in_use:
@@ -91,10 +92,11 @@ async def start_fencing(
 
 
 async def _report_lockout(node: Node, reserving: Reserving, feed: Callable[[Event], None]) -> None:
-    """A node without a lease holds its I/O, so no failed request would show its preemption."""
+    """No failed request shows the preemption of a node that is idle, or holds its I/O."""
     while not (node.membership.hung or node.election.spectator):
         await asyncio.sleep(POLL_S)
-        if node.membership.holding_all and (path := await reserving.lockout()):
+        in_doubt = node.membership.holding_all or reserving.problems
+        if in_doubt and (path := await reserving.lockout()):
             feed(Preempted(path))
 
 

@@ -58,6 +58,7 @@ class Fencing:
     agent: Agent | None = None
     reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register
     stall_limit_ms: int | None = None  # the write stall that the software above tolerates
+    preempt_abort: bool | None = None  # None: except on targets that are known to hang in it
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
         """The providers in the order in which they are asked; an administrator comes last.

@@ -329,6 +329,7 @@ _SECTIONS: dict[str, _Checks] = {
         "watchdog": _path,
         "order": fencing.order,
         "reservations": fencing.devices,
+        "preempt_abort": _boolean,
         "stall_limit_ms": _integer(1, 86_400_000),
     },
     "fence.agent": {

@@ -10,6 +10,7 @@ Rules of this file:
   end waits until a fence provider confirms it, or it answers again;
 * no provider may act on a host before it has been silent for `fence_delay_ms`;
 * a node that answers while a provider acts on it stays out until that has ended;
+* a preemption cannot be taken back: a life that is locked out of a member stays out;
 * a node whose fence is deferred for a member has no I/O lease: it would read that member;
 * a daemon may end, and be started again, while its host goes on: providers are told;
 * a provider that goes by time counts from the last request for an I/O lease that could be
@@ -85,6 +86,7 @@ class Membership:
         self.fencing: dict[Life, str] = {}
         self.fenced: dict[Life, str] = {}
         self._condemned: dict[Life, int] = {}  # to be fenced though they beat; last heard
+        self._locked_out: set[Life] = set()  # preempted, but their last writes may still land
         self._term_ms = 0  # when this node's term as writer began
         # as anybody
         self._acted_on: dict[Life, str] = {}  # by a provider, which may outlast the term
@@ -171,6 +173,7 @@ class Membership:
         self.fencing = {}
         self.fenced = {}  # one that speaks again may be taken in by the next writer
         self._condemned = {}
+        self._locked_out = set()
         self._env.timers.cancel(("beat",))
         self._env.timers.cancel_all("fence")
 
@@ -192,14 +195,16 @@ class Membership:
         peer = None if self.is_kept_out(node) else self.peers.get(node)
         if peer is None or self.lives[node] in self._condemned:
             return 0
+        if self.is_shut_out(self.lives[node]):
+            return 0
         return 0 if self.has_deferred_fence(self.lives[node]) else peer.ask
 
     def has_deferred_fence(self, life: Life) -> bool:
         return life in self._ledger.unfenced
 
     def on_beat_ack(self, sender: Life, msg: BeatAck) -> None:
-        if sender in self.fenced:
-            return  # declared dead: it gets no lease, so it holds its writes
+        if self.is_shut_out(sender):
+            return  # it gets no lease, so it holds its writes
         peer = self.peers.setdefault(sender.node, Peer(self._env.now_ms))
         self._closed.discard(sender.node)
         peer.last_ack_ms = peer.silent_ms = self._env.now_ms
@@ -397,6 +402,10 @@ class Membership:
         """In any incarnation: a power switch hits whatever runs on the host."""
         return any(life.node == node for life in self._acted_on)
 
+    def is_shut_out(self, life: Life) -> bool:
+        """For good, whatever it says."""
+        return life in self.fenced or life in self._locked_out
+
     def on_preempted(self, ev: Preempted) -> None:
         """As with an md that hangs: suspend all writes, and leave the cluster until a reboot."""
         why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
@@ -410,6 +419,8 @@ class Membership:
         self._acted_on.pop(ev.life, None)
         if ev.life in self.fencing:
             self.fencing[ev.life] = ev.why
+            if ev.locked_out:
+                self._locked_out.add(ev.life)
             longest_ms = self._env.timing.retry_max_ms
             retry_ms = min(ev.retry_ms or longest_ms, longest_ms)
             self.ask_again_in(ev.life, retry_ms)
@@ -431,6 +442,7 @@ class Membership:
         """This life is over for certain."""
         del self.fencing[life]
         self._condemned.pop(life, None)
+        self._locked_out.discard(life)
         if len(self.fenced) >= FENCED_MAX:
             del self.fenced[next(iter(self.fenced))]
         self.fenced[life] = how
@@ -470,7 +482,8 @@ class Membership:
             name = self._env.name_of(life.node)
             text = f"{name} is kept out even if it answers: {what}"
             out.append(Wait(life.node, Cause.FENCING, text, (name,), "the fencing attempt ends"))
-        for life, how in sorted(self.fenced.items()):
+        preempted = dict.fromkeys(self._locked_out, "its reservation key is preempted")
+        for life, how in sorted((preempted | self.fenced).items()):
             if life.node in self.up and self.lives[life.node] == life:
                 name = self._env.name_of(life.node)
                 text = (

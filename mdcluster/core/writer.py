@@ -161,7 +161,7 @@ class Writer:
 
     def on_propose(self, sender: Life, msg: Propose) -> None:
         membership = self._node.membership
-        cut_off = sender in membership.fenced or membership.is_kept_out(sender.node)
+        cut_off = membership.is_shut_out(sender) or membership.is_kept_out(sender.node)
         if cut_off and isinstance(msg.change, FailMember):
             return  # the fence itself may cause its I/O errors
         if self._node.election.is_writer:

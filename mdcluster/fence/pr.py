@@ -23,6 +23,7 @@ from mdcluster.fence.pr_status import ATTEMPTS, Status, nvme_status, scsi_status
 
 IOC_PR_REGISTER = 0x401870C8
 IOC_PR_RESERVE = 0x401070C9
+IOC_PR_PREEMPT = 0x401870CB
 IOC_PR_PREEMPT_ABORT = 0x401870CC
 IOC_PR_CLEAR = 0x401070CD
 EXCLUSIVE_ACCESS_ALL_REGS = 6
@@ -30,6 +31,7 @@ ONE_KEY = struct.Struct("=QII")
 TWO_KEYS = struct.Struct("=QQII")
 CONFLICT = (0x18, 0x83)
 """In the status's low byte. Linux 6.2 unified these into the first; NVMe had the second."""
+LIO_VENDOR = "LIO-ORG"
 UNSUPPORTED = "it does not support persistent reservations"
 
 
@@ -53,6 +55,13 @@ class Lun:
         """Differs for a device that has taken over the number of a removed one."""
         device = blockdev.sysfs_dir(self.path)
         return f"{device.name}-{blockdev.attribute(device, 'diskseq')}" if device else ""
+
+    @property
+    def can_abort(self) -> bool:
+        """Linux's SCSI target can deadlock when it aborts a command of a host that has died."""
+        device = blockdev.sysfs_dir(self.path)
+        disks = blockdev.disks_below(device) if device else []
+        return all(blockdev.attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
 
     def paths(self) -> list["Lun"]:
         """The paths that are up; all of them if none is. NVMe registers the host, so it has one."""
@@ -81,10 +90,11 @@ class Lun:
         """True also if the reservation exists already and this key is registered."""
         return self._command(IOC_PR_RESERVE, ONE_KEY.pack(key, EXCLUSIVE_ACCESS_ALL_REGS, 0))
 
-    def preempt(self, key: int, victim: int) -> bool:
-        """Returns when the victim's commands are aborted. False: either key is not registered."""
+    def preempt(self, key: int, victim: int, *, abort: bool = True) -> bool:
+        """False: either key is not registered. abort: also end the commands that the device has
+        already accepted from the victim."""
         argument = TWO_KEYS.pack(key, victim, EXCLUSIVE_ACCESS_ALL_REGS, 0)
-        return self._command(IOC_PR_PREEMPT_ABORT, argument)
+        return self._command(IOC_PR_PREEMPT_ABORT if abort else IOC_PR_PREEMPT, argument)
 
     def clear(self, key: int) -> bool:
         return self._command(IOC_PR_CLEAR, ONE_KEY.pack(key, 0, 0))

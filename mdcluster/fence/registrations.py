@@ -192,11 +192,15 @@ class Registrations:
             raise ReservationError(f"{path} is not reserved: {len(out)} node(s) have no key on it")
         await self.reserve(path)
 
-    async def preempt(self, path: str, victim: Life) -> bool:
+    def can_abort(self, path: str) -> bool:
+        return self._lun(path).can_abort
+
+    async def preempt(self, path: str, victim: Life, *, abort: bool = True) -> bool:
         """Afterwards the victim has no access. False: it had no key, so nothing was aborted."""
         await self.reserve(path)
         keys = self._key, key_of(victim.node)
-        removed = await self._run(path, partial(_on_any_path, call=lambda one: one.preempt(*keys)))
+        preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
+        removed = await self._run(path, preempt)
         await self.reserve(path)  # a conflict may also mean that this host has lost its own key
         if keys[1] in (await self._run(path, _status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from mdcluster.core.effects import Fence
+from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model import DeviceId, Life
 from mdcluster.core.reservations import Targets
 from mdcluster.core.timing import Timing
@@ -24,6 +24,16 @@ class Preemption:
     locked_out: bool
     problem: str = ""
     unreachable: bool = False
+    left_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Lockout:
+    """Holds for as long as the reservation that has been known on `path` since `reserved_ms`."""
+
+    path: str
+    reserved_ms: int | None
+    landed_ms: int  # from then on, no write of the node is in flight
 
 
 async def _assume_up(_name: str) -> bool:
@@ -31,7 +41,8 @@ async def _assume_up(_name: str) -> bool:
 
 
 class ReservationFence:
-    """find: the path of a member on this host. host_up: whether a node's kernel answers."""
+    """find: the path of a member on this host. host_up: whether a node's kernel answers.
+    abort: whether to abort the node's commands, or to wait for them; None: by the device."""
 
     name = "reservation"
 
@@ -44,7 +55,9 @@ class ReservationFence:
         observer: Observer,
         clock_ms: Callable[[], int] = boottime_ms,
         host_up: Callable[[str], Awaitable[bool]] = _assume_up,
+        abort: bool | None = None,
     ) -> None:
+        self._abort = abort
         self._host_up = host_up
         self._registrations = registrations
         self._targets = targets
@@ -52,7 +65,7 @@ class ReservationFence:
         self._timing = timing
         self._observer = observer
         self._clock_ms = clock_ms
-        self._aborted: set[tuple[Life, DeviceId]] = set()
+        self._lockouts: dict[tuple[Life, DeviceId], _Lockout] = {}
         self._background: set[asyncio.Task[Preemption]] = set()
 
     @property
@@ -60,6 +73,8 @@ class ReservationFence:
         return COMMANDS_MAX * self._timing.probe_deadline_ms / 1000
 
     async def fence(self, ask: Fence) -> Confirmed | Waits:
+        if ask.succeeded_ms != NEVER and (said := self._after_reboot(ask)):
+            return said
         if waits := reprieve(ask, self._clock_ms()):
             return waits
         targets = self._targets(ask.life)
@@ -69,7 +84,7 @@ class ReservationFence:
             targets = Targets(
                 targets.deferred, arrays=tuple(frozenset([d]) for d in targets.deferred)
             )
-        else:
+        elif not self._is_locked_out(ask.life, targets.required):
             self._observer.started(ask, "its reservation keys are being preempted")
         checked = await asyncio.gather(*map(self._check, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
@@ -85,6 +100,7 @@ class ReservationFence:
             unreachable = tuple(device for device, one in results.items() if one.unreachable)
             return Waits(
                 f"{ask.name} is not fenced: {'; '.join(problems[:4])}",
+                max((one.left_ms for one in results.values()), default=0),
                 unreachable=unreachable,
                 locked_out=tuple(device for device, one in results.items() if one.locked_out),
                 host_up=bool(unreachable) and not ask.deferred and await self._host_up(ask.name),
@@ -92,6 +108,25 @@ class ReservationFence:
         if not ask.deferred and not set(self._targets(ask.life).required) <= set(targets.required):
             return Waits("a member was added meanwhile", 1)
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
+
+    def _after_reboot(self, ask: Fence) -> Confirmed | Waits | None:
+        """The key now belongs to the host's next boot, but an earlier preemption still counts."""
+        targets = self._targets(ask.life)
+        devices = targets.deferred if ask.deferred else targets.required
+        if not self._is_locked_out(ask.life, devices):
+            return None
+        last = max((self._result(ask.life, d) for d in devices), key=lambda one: one.left_ms)
+        if last.problem:
+            return Waits(last.problem, last.left_ms, locked_out=devices)
+        return Confirmed(f"{ask.name} was locked out of {len(devices)} members before its reboot")
+
+    def _is_locked_out(self, life: Life, devices: tuple[DeviceId, ...]) -> bool:
+        lockouts = [self._lockouts.get((life, device)) for device in devices]
+        reserved_ms = self._registrations.reserved_ms
+        return bool(lockouts) and all(
+            one and one.reserved_ms is not None and one.reserved_ms == reserved_ms.get(one.path)
+            for one in lockouts
+        )
 
     async def _check(self, device: DeviceId) -> Preemption:
         """Whether a preemption can succeed on this member."""
@@ -116,16 +151,25 @@ class ReservationFence:
     async def _preempt(self, ask: Fence, device: DeviceId) -> Preemption:
         try:
             path = await self._find(device)
-            if await self._registrations.preempt(path, ask.life):
-                self._aborted.add((ask.life, device))
-                self._observer.ran(ask.name, self.name, "preempt", f"removed its key from {path}")
+            abort = self._registrations.can_abort(path) if self._abort is None else self._abort
+            removed = await self._registrations.preempt(path, ask.life, abort=abort)
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
-        if (ask.life, device) in self._aborted:
+        if removed:
+            self._observer.ran(ask.name, self.name, "preempt", f"removed its key from {path}")
+        if removed or not self._is_locked_out(ask.life, (device,)):
+            # If the key was gone already, nobody knows when it went, or whether with an abort.
+            wait_ms = 0 if removed and abort else self._timing.landed_ms
+            reserved_ms = self._registrations.reserved_ms.get(path)
+            self._lockouts[ask.life, device] = _Lockout(
+                path, reserved_ms, self._clock_ms() + wait_ms
+            )
+        return self._result(ask.life, device)
+
+    def _result(self, life: Life, device: DeviceId) -> Preemption:
+        lockout = self._lockouts[life, device]
+        left_ms = lockout.landed_ms - self._clock_ms()
+        if left_ms <= 0:
             return Preemption(locked_out=True)
-        # Without a key there was nothing to abort: writes from before the reservation may land.
-        now_ms = self._clock_ms()
-        reserved_ms = self._registrations.reserved_ms.get(path, now_ms)
-        left_ms = reserved_ms + self._timing.landed_ms - now_ms
-        problem = f"{path} has no key of it; {left_ms} ms more for writes in flight"
-        return Preemption(locked_out=True, problem=problem if left_ms > 0 else "")
+        problem = f"it is locked out of {lockout.path}; {left_ms} ms more for writes in flight"
+        return Preemption(locked_out=True, problem=problem, left_ms=left_ms)

@@ -33,7 +33,8 @@ def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
     reboot_ms = timing.landed_ms if settings.driver.kind == "kernel" else 0
     found = {}
     if settings.fence.reservations:
-        found["reservation"] = start_ms + max(timing.probe_deadline_ms, reboot_ms)
+        # Without an abort, the wait for writes in flight begins after the preemption.
+        found["reservation"] = start_ms + timing.probe_deadline_ms + timing.landed_ms
     if agent is not None and agent.nodes and not metadata.refusal(agent):
         found["agent"] = start_ms + max(
             seconds_as_ms(agent.options_of(node), "delay")

@@ -344,7 +344,12 @@ class Host(Md):
         if lost:
             up = self.world.hosts[ask.name].runs_md and self.world.hosts[ask.name].frozen
             return ev.FenceWaits(ask.life, "no path", ask.heard_ms, unreachable=lost, host_up=up)
-        self.world.preempted.update((ask.life, disk) for disk in disks)
+        now_ms = self.world.now_ms
+        since_ms = [self.world.preempted.setdefault((ask.life, disk), now_ms) for disk in disks]
+        if not self.world.aborts and any(
+            now_ms - x < self.world.timing.landed_ms for x in since_ms
+        ):
+            return ev.FenceWaits(ask.life, "writes in flight", ask.heard_ms, locked_out=disks)
         return ev.Fenced(ask.life, "it is preempted", ask.heard_ms, ask.deferred)
 
     def _later(self, call: Callable[[], None], delay_ms: int = STEP_MS) -> None:

@@ -17,8 +17,11 @@ class SiteCommands:
             host.event(SitesFound(disks))
 
     def do_preemption(self, word="on"):
-        """Reservations fence. A disk that fails for the writer cannot be preempted."""
-        self.world.preemption = word == "on"
+        """Reservations fence. A disk that fails for the writer cannot be preempted.
+
+        preemption no-abort: the fence then waits for writes in flight."""
+        self.world.preemption = word != "off"
+        self.world.aborts = word != "no-abort"
         self.do_reservations(*self.hosts)
 
     def is_preempted(self, name, device):

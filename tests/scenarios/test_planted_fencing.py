@@ -18,6 +18,7 @@ from tests.scenarios.script import ScenarioError
     [
         (Membership, "is_kept_out", "returns-while-agent-runs", "expect holding c"),
         (Membership, "is_kept_out", "preempted", "expect member r0 d1 in_sync"),
+        (Membership, "is_shut_out", "site-no-abort", "expect holding c"),
         (Membership, "on_preempted", "preempted", "expect holding a"),
         (writer, "is_outsiders_failure", "preempted-next-writer", "expect member"),
         (Replica, "possibly_in_use", "preempt-failed-member", "must-preempt"),

@@ -103,7 +103,8 @@ class World:
         self.leave_records = []
         self.sites = {}  # of hosts and disks
         self.preemption = False
-        self.preempted = set()  # lives, each with a disk
+        self.aborts = True
+        self.preempted = {}  # by life and disk: since when
         self.agent_run_ms: dict[str, int] = {}  # how long its next run takes
         self.agent_works: dict[str, bool] = {}  # by name of the host; none: there is no agent
         self.cuts: set[tuple[str, str]] = set()

@@ -28,6 +28,7 @@ SHARE = 23
 """One seed in so many."""
 SITES = ("east", "west")
 LOOK_US = 100_000
+LANDED_US = 5 * SECOND_US
 RETURN_US = 40 * SECOND_US
 LOAD_MIN = {
     "sites, power": 0.2,
@@ -43,8 +44,10 @@ LOAD_MIN = {
 class Reservations:
     """The provider of mdcluster.fence.reservation, then that for reboots."""
 
-    def __init__(self, world):
+    def __init__(self, world, aborts):
         self.world = world
+        self._wait_us = 0 if aborts else LANDED_US
+        self._seen_us = {}  # by fencing daemon, life and disk: since when it is locked out
 
     def fence(self, host, ask):
         waits = partial(FenceWaits, ask.life, heard_ms=ask.heard_ms)
@@ -64,6 +67,11 @@ class Reservations:
         for disk in disks.values():
             self.world.say(host, "preempts", ask.life.boot_id, "on", disk.device)
             disk.preempted.add(ask.life)
+        now_us = self.world.now_us
+        since_us = [self._seen_us.setdefault((host.core, ask.life, d), now_us) for d in disks]
+        if any(now_us - one < self._wait_us for one in since_us):
+            self.world.load["waits after a preemption"] += 1
+            return waits("writes in flight", retry_ms=500, locked_out=tuple(disks))
         return Fenced(ask.life, "it is preempted", ask.heard_ms, ask.deferred)
 
 
@@ -261,12 +269,12 @@ class SiteFaults:
         return [f"{x} is out" for x in (*(m.device for m in out), *locked, *state.unfenced)]
 
 
-def _setup(named, reservations, run):
+def _setup(named, reservations, aborts, run):
     world = run.world
     install_gates(run)
     with_witness(run)
     world.load["site worlds"] = 1
-    world.reservations = Reservations(world) if reservations else None
+    world.reservations = Reservations(world, aborts) if reservations else None
     make_core = world.make_core
 
     def core(host):
@@ -282,9 +290,11 @@ def _setup(named, reservations, run):
     world.make_core = core
 
 
-def mix_with(*kinds, reservations=True, named=True, overtaking=True, stalls=False, **facts):
+def mix_with(
+    *kinds, reservations=True, aborts=True, named=True, overtaking=True, stalls=False, **facts
+):
     return Mix(
-        setup=partial(_setup, named, reservations),
+        setup=partial(_setup, named, reservations, aborts),
         script=partial(SiteFaults, kinds),
         assume_clean=True,
         overtaking=overtaking,
@@ -310,4 +320,5 @@ def site_mix(seed):
         raid10=rng.choice((None, None, None, (4, 2, 1))),
         drift=True,
         weather=Weather(delay_max_us=rng.choice((1_000, 10_000)), in_order=rng.random() < 0.6),
+        aborts=rng.random() < 0.4,
     )

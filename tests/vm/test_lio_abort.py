@@ -20,7 +20,7 @@ def test_an_abort_blocks_the_session_until_the_target_drops_the_victim(lab, nopi
     """The victim is cut off while the box works on its write."""
     cluster, (survivor, victim) = Sites(lab), lab.guests
     lab.each(cluster.export)
-    survivor.run(f"echo {nopin_s} >{ACL}/nopin_timeout")
+    survivor.run(f"echo {nopin_s} >{ACL}/nopin_timeout; echo 5 >{ACL}/nopin_response_timeout")
     lab.each(cluster.log_in)
     for guest, key in ((victim, 2), (survivor, 1)):
         script = f"{LUN}; assert lun.register(0, {key}) and lun.reserve({key})"

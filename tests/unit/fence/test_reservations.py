@@ -29,6 +29,8 @@ class Disk:
     one_holder: bool = False  # as Linux's NVMe target: no second host may reserve
     no_preempt: bool = False
     before_register: object = None
+    can_abort: bool = True
+    aborts: int = 0
 
 
 class FakeLun:
@@ -36,6 +38,7 @@ class FakeLun:
         self.disk, self.host, self.path, self.port = disk, initiator, path, port
         self.initiator = initiator + port
         self.instance = Path(path).name + port
+        self.can_abort = disk.can_abort
 
     def paths(self):
         return [FakeLun(self.disk, self.host, self.path, port) for port in self.disk.ports]
@@ -62,7 +65,8 @@ class FakeLun:
         self.disk.reserved |= allowed
         return allowed
 
-    def preempt(self, key, victim):
+    def preempt(self, key, victim, abort):
+        self.disk.aborts += abort
         if self.disk.no_preempt:
             raise ReservationError(f"{self.path}: unreachable")
         if allowed := self._has(key) and victim in self.disk.keys.values():
@@ -95,7 +99,7 @@ class San:
             lun=lambda path: FakeLun(self.disks[path], initiator or name, path),
         )
 
-    def fence(self, name="a", clock=boottime_ms, host_up=False, targets=None):
+    def fence(self, name="a", clock=boottime_ms, host_up=False, targets=None, abort=None):
         async def find(device):
             return device
 
@@ -104,8 +108,9 @@ class San:
 
         arrays = (frozenset(self.disks),)
         targets = targets or Targets(tuple(self.disks), sources=frozenset({self.d1}), arrays=arrays)
+        self.writer = self.daemon(name)
         return ReservationFence(
-            self.daemon(name), lambda _: targets, find, Timing(), Observer(), clock, is_up
+            self.writer, lambda _: targets, find, Timing(), Observer(), clock, is_up, abort
         )
 
     def registered(self):
@@ -182,6 +187,51 @@ async def test_a_key_that_was_never_registered_aborts_nothing(san, disk):
     assert san.registered() == ["a", "a"]
     later_ms = Timing().landed_ms
     assert isinstance(await fence.fence(SILENT), Confirmed)
+
+
+@pytest.mark.parametrize(
+    ("can_abort", "setting", "aborts"),
+    [(True, None, True), (False, None, False), (False, True, True), (True, False, False)],
+)
+async def test_what_is_not_aborted_is_waited_for(san, can_abort, setting, aborts):
+    """The time counts from the preemption, however old the reservation is."""
+    san.disks[san.d1].can_abort, now_ms = can_abort, boottime_ms() + 10 * Timing().landed_ms
+    fence = san.fence(clock=lambda: now_ms, abort=setting)
+    said = await fence.fence(SILENT)
+    assert (san.registered(), san.disks[san.d1].aborts) == (["a", "a"], aborts)
+    if not aborts:
+        assert (set(said.locked_out), said.retry_ms) == (set(san.disks), Timing().landed_ms)
+        now_ms += Timing().landed_ms - 1
+        assert isinstance(await fence.fence(SILENT), Waits)
+        now_ms += 1
+        said = await fence.fence(SILENT)
+    assert isinstance(said, Confirmed)
+
+
+async def test_a_key_that_another_writer_removed_is_waited_for(san):
+    now_ms = boottime_ms() + 10 * Timing().landed_ms
+    fence = san.fence(clock=lambda: now_ms)
+    for path in san.disks:
+        await san.writer.reserve(path)
+        await san.daemon("c").preempt(path, SILENT.life, abort=False)
+    assert (await fence.fence(SILENT)).retry_ms == Timing().landed_ms
+
+
+@pytest.mark.parametrize("forgotten", [False, True])
+async def test_a_reboot_does_not_restart_the_wait_unless_the_keys_were_lost(san, forgotten):
+    now_ms = boottime_ms()
+    fence = san.fence(clock=lambda: now_ms, abort=False)
+    await fence.fence(SILENT)
+    if forgotten:
+        san.disks[san.d1] = Disk()
+        await san.writer.refresh(san.d1)
+    for path in san.disks:
+        await san.daemon("b", boot="2").register(path)
+    rebooted = replace(SILENT, succeeded_ms=now_ms)
+    assert isinstance(await fence.fence(rebooted), Waits)
+    now_ms += Timing().landed_ms
+    assert isinstance(await fence.fence(rebooted), Waits if forgotten else Confirmed)
+    assert san.registered() == ["ab", "ab"]
 
 
 async def test_two_nodes_cannot_share_an_initiator(san):

@@ -52,7 +52,7 @@ def o2cb(threshold):
 
 @pytest.mark.parametrize(
     ("settings", "seconds"),
-    [("[fence]\nreservations = '/x'", 53), (WATCHDOG, 71), (WATCHDOG + AGENT, 71), (AGENT, 91)],
+    [("[fence]\nreservations = '/x'", 57), (WATCHDOG, 71), (WATCHDOG + AGENT, 71), (AGENT, 91)],
 )
 def test_the_stalls_in_the_manual(settings, seconds):
     assert round(longest_stall_ms(parse_settings(KERNEL + settings), Metadata()) / 1000) == seconds

@@ -22,9 +22,6 @@ for disk; do
         acl=$group/acls/{IQN}:$node
         mkdir -p $acl/lun_$lun
         ln -s $group/lun/lun_$lun $acl/lun_$lun/disk
-        # An abort can wait until the target has dropped the victim's session.
-        echo 5 >$acl/attrib/nopin_timeout
-        echo 5 >$acl/attrib/nopin_response_timeout
     done
     lun=$((lun + 1))
 done

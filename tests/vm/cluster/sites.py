@@ -29,8 +29,6 @@ for node in node1 node2; do
     acl=$group/acls/{IQN}:$node
     mkdir -p $acl/lun_0
     ln -s $group/lun/lun_0 $acl/lun_0/disk
-    echo 5 >$acl/attrib/nopin_timeout
-    echo 5 >$acl/attrib/nopin_response_timeout
 done
 echo 1 >$group/enable
 """
