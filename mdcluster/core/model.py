@@ -552,6 +552,7 @@ class FailMember:
     io_error: bool = added(False, since=4, optional=True)  # allows an automatic re-add
     unreachable: bool = added(False, since=5, optional=True)  # an error gate holds its I/O
     site_loss: bool = added(False, since=5)  # as in Member; the writer says
+    bad_sectors: Ranges = added((), since=5, optional=True)  # as in Member
 
 
 @dataclass(frozen=True, slots=True)
@@ -734,7 +735,6 @@ class NoteBadSectors:
     array: ArrayId
     ranges: Ranges
     unreadable: bool = False
-    device: DeviceId | None = None  # md has failed this member for them: repair them on its return
 
 
 @dataclass(frozen=True, slots=True)

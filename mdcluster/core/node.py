@@ -525,7 +525,11 @@ class Node:
         self.keeper.failure_proposed(ev.array)
 
     def on_bad_sectors(self, ev: BadSectors) -> None:
-        change = NoteBadSectors(ev.array, coarsened(ev.ranges, SUSPECT_MAX), device=ev.device)
+        found = coarsened(ev.ranges, SUSPECT_MAX)
+        if ev.device is not None:
+            self.departures.bad_sectors[ev.array, ev.device] = found
+            return
+        change = NoteBadSectors(ev.array, found)
         allowed = self.election.is_voter and required_level(change) <= self.ledger.cluster.level
         if allowed and len(self.asks.pending) < ASKS_MAX // 2:  # else a later read reports it
             self.asks.own(change, lambda *_: None)

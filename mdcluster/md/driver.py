@@ -132,7 +132,8 @@ class BadSectorEvents(Protocol):
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
         """These sectors of the array need a repair: a member could not read them, or they were
-        unreadable and have been rewritten. device: that member, if md has failed it for this."""
+        unreadable and have been rewritten. device: md has failed that member for this, which is
+        reported next."""
 
 
 class MdDriver(Protocol):

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from mdcluster.core.leader import readding
 from mdcluster.core.leader.keeper import Keeper
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.rounds import Rounds
@@ -29,10 +30,17 @@ BUGS = {
     ),
     "a member stays out for a bad sector": (
         bad_sectors,
-        "_with_marks",
-        lambda state, *_: state,
+        "with_marks",
+        lambda _, member, found: member,
         "bad-sector-fails-member",
     ),
+    "a spare takes its role": (
+        bad_sectors,
+        "roles_for_spares",
+        lambda _, free: free,
+        "bad-sector-and-spare",
+    ),
+    "the spare waits for good": (readding, "SPARE_WAIT_MS", 10**9, "bad-sector-and-spare"),
     "it returns without a repair": (
         bad_sectors,
         "on_return",

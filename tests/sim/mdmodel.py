@@ -368,8 +368,8 @@ class MdArray:
             self.set_faulty(leg)
         self._drop(leg)
         doubt = Doubt.MISSED if kernel else Doubt.NONE
-        self.host.event(MemberFailed(self.uuid, leg.device, "read error", doubt))
         self.host.world.check.medium.read_failed(self, leg.device)
+        self.host.event(MemberFailed(self.uuid, leg.device, "read error", doubt))
 
     def may_read(self, leg: Leg, block: int) -> bool:
         return block not in leg.bad

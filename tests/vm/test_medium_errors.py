@@ -75,7 +75,9 @@ def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
 
 @pytest.mark.parametrize("level", [1, 10])
 def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, level):
+    """A spare in its place would lack the mirror's bad sector."""
     guest, before = filled(cluster, level)
+    guest.run("mdcadm data --add /dev/mapper/d3", timeout_s=LIMIT_S)
     # A clean stop clears the bitmap, whose one chunk covers both bad sectors.
     guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
     seen = len(cluster.events("node1", "sync_finished"))
@@ -87,7 +89,7 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
         return [one for one in finished if one["sync"] == "repair"]
 
     cluster.until(repairs, "the member is back, and a range is repaired")
-    assert cluster.members() == {"d1": "in_sync", "d2": "in_sync"}
+    assert cluster.members() == {"d1": "in_sync", "d2": "in_sync", "d3": "spare"}
     guest.run(f"echo 0 > {SCSI}/opts")
     assert not cluster.detail().unreadable
     assert guest.run(SUM, timeout_s=LIMIT_S).out == before

@@ -2,7 +2,8 @@
 
 `[policy] re_add_after_site_loss` covers those that have a site, or were lost with a node or a site
 link; `auto_re_add` covers all. One that md has failed for a bad sector always returns, and soon:
-until then, a bad sector on its mirror has no other copy.
+until then, a bad sector on its mirror has no other copy. If it does not, or fails again and again,
+it gives way to a spare.
 
 An attempt is an ordinary ReAddMember: every node must reach the member, and the bitmaps must cover
 what it missed. The backoff is not replicated, so another writer starts with the shortest delay.
@@ -11,9 +12,20 @@ what it missed. The backoff is not replicated, so another writer starts with the
 from dataclasses import dataclass
 
 from mdcluster.core.env import Env
-from mdcluster.core.model import ArrayState, DeviceId, Member, ReAddMember, Stamp
+from mdcluster.core.model import (
+    ArrayState,
+    DeviceId,
+    FailMember,
+    Member,
+    MemberState,
+    ReAddMember,
+    Stamp,
+)
+from mdcluster.core.rules.bad_sectors import is_expected_back
 
 BAD_SECTOR_DELAY_MS = 1000
+SPARE_WAIT_MS = 16_000
+"""The longest backoff for which a spare is kept waiting."""
 RETRY_MAX_MS = 60_000
 """Longest interval between attempts while a member is unreachable."""
 DELAY_MAX_MS = 3_600_000
@@ -38,7 +50,9 @@ class ReAdder:
         self.delay_ms: int | None = None  # before a first attempt; None: the policy is off
         self.only_after_site_loss = False
 
-    def next_attempt(self, state: ArrayState, *, unowned: bool = False) -> ReAddMember | None:
+    def next_attempt(
+        self, state: ArrayState, *, unowned: bool = False
+    ) -> ReAddMember | FailMember | None:
         """The proposal that is due now, which then counts as attempted."""
         if state.still or not (state.running or unowned):
             return None
@@ -50,6 +64,10 @@ class ReAdder:
             if backoff is None or backoff.failure != member.left_at:
                 backoff = self._schedule(state, member, delay_ms)
             backoff.last_faulty_ms = now_ms
+            overdue = max(backoff.delay_ms, backoff.retry_ms) > SPARE_WAIT_MS
+            spare = any(m.state is MemberState.SPARE for m in state.members)
+            if overdue and spare and is_expected_back(member):
+                return FailMember(state.uuid, member.device, "a spare replaces it")
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
                 # A hopeless attempt is made once: its refusal tells the administrator what to do.

@@ -47,6 +47,7 @@ from mdcluster.core.model import (
     LeaveRunner,
     MemberState,
 )
+from mdcluster.core.ranges import Ranges
 from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause, Wait
@@ -117,6 +118,7 @@ class Departures:
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
         self.recorded: dict[ArrayId, LeaveRecord] = {}  # by earlier daemons of this life
         self._refusals: dict[ArrayId, tuple[MemberFailed, int]] = {}  # the latest, and when
+        self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for the next failure
         self.may_record: Callable[[], bool] = lambda: False
         self.shutting_down = False
         self.local_fault = "fail"  # this node's `[policy] local_fault`
@@ -138,7 +140,10 @@ class Departures:
             return
         seen_by = None if doubt in (Doubt.MISSED, Doubt.REWRITTEN) else self._env.me.node
         rewritten, unreachable = doubt is Doubt.REWRITTEN, doubt is Doubt.UNREACHABLE
-        change = FailMember(array, device, why, seen_by, rewritten, True, unreachable)
+        found = self.bad_sectors.pop((array, device), ())
+        change = FailMember(
+            array, device, why, seen_by, rewritten, True, unreachable, bad_sectors=found
+        )
 
         def outcome(state: str, text: str) -> None:
             if state == "refused":

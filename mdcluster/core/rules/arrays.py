@@ -452,6 +452,8 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     if member.state is MemberState.FAULTY:
         overrules = member.io_error and not change.io_error  # --fail keeps it out for good
         return state.with_member(replace(member, io_error=False)) if overrules else state
+    if change.bad_sectors and context.level >= re_add.SITES_LEVEL:
+        member = bad_sectors.with_marks(state, member, change.bad_sectors)
     if not survives_without(state, change.device):
         return Reason(
             Code.LAST_COPY,
@@ -644,7 +646,7 @@ def _take_over(state: ArrayState) -> ArrayState:
     """
     if state.released or state.still or _spares_wait(state):
         return state
-    for role in snapshots.free_roles(state):
+    for role in bad_sectors.roles_for_spares(state, snapshots.free_roles(state)):
         spares = (m for m in state.members if m.state is MemberState.SPARE)
         fitting = (m for m in spares if not sites.misfit(state, replace(m, role=role)))
         if spare := min(fitting, key=lambda m: m.number, default=None):

@@ -2,17 +2,18 @@
 
 * `suspect`: a read has failed there on some member. The writer repairs these ranges one by one.
 * `Member.bad_sectors`: md has failed that member for such a read. It is re-added at once, and they
-  become suspect.
+  become suspect. No spare takes its role meanwhile: it may have a sector that its mirror lacks.
 * `unreadable`: no member in sync has the data. A recovery writes poison in its place, but only
   after the range is committed, so that no node can take the poison for data.
 * A range leaves `unreadable` only when a repair has found all of it on every member in use.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from mdcluster.core import ranges
-from mdcluster.core.model import ArrayState, DeviceId, Member, NoteBadSectors
+from mdcluster.core.model import ArrayState, Member, NoteBadSectors
 from mdcluster.core.ranges import Range, Ranges
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.crash_repair import with_full_recovery
@@ -34,19 +35,25 @@ def note(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
         if why := too_many(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
-    if change.device is not None:
-        return _with_marks(state, change.device, found)
     if ranges.intersection(ranges.intersection(found, span_of(state)), state.unreadable):
         state = replace(state, sync=None)  # rewritten, perhaps after the repair has read it
     return _with_suspects(state, found)
 
 
-def _with_marks(state: ArrayState, device: DeviceId, found: Ranges) -> ArrayState:
-    """The report may come before the member's failure, or after it."""
-    if (member := state.member(device)) is None:
-        return state
+def with_marks(state: ArrayState, member: Member, found: Ranges) -> Member:
+    found = ranges.intersection(found, ((0, array_size_sectors(state)),))
     marks = ranges.union(member.bad_sectors, found)[:MARKS_MAX]  # a later read reports the rest
-    return state.with_member(replace(member, bad_sectors=marks))
+    return replace(member, bad_sectors=marks)
+
+
+def is_expected_back(member: Member) -> bool:
+    return bool(member.io_error and member.bad_sectors and member.by_bitmap)
+
+
+def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
+    """Without one role for each member that is expected back. A raid1's takes the first."""
+    own = [m.last_role for m in state.members if is_expected_back(m)]
+    return [role for role in free if role not in own][own.count(-1) :]
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from mdcluster.core.model import DeviceId, Doubt
-from mdcluster.core.ranges import Range, Ranges
+from mdcluster.core.ranges import Ranges
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached, status_of
@@ -136,13 +136,13 @@ class Watch:
                 self._told.pop(member.device, None)
             elif self._told.get(member.device) != told:
                 self._told[member.device] = told
-                window = self._array.bad_blocks.window  # the report ends the sync
-                self._report(member.device, why, doubt)
                 if doubt is Doubt.MISSED and member.gate:  # no path error gets past a gate
-                    self._report_failed_reads(member, window)
+                    self._report_failed_reads(member)
+                self._report(member.device, why, doubt)
 
-    def _report_failed_reads(self, member: Attached, window: Range | None) -> None:
+    def _report_failed_reads(self, member: Attached) -> None:
         """With `failfast`, a read of md's own sync fails it too, and no sector is logged."""
+        window = self._array.bad_blocks.window
         found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
         if not found and window and self._array.reads.uses_failfast:
             found = (window,)
