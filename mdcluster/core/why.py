@@ -200,8 +200,8 @@ def _of_release(state: ArrayState) -> Wait:
         Cause.RELEASE,
         "is being released: converting its superblocks to plain md",
         devices,
-        "all superblocks are written; use mdcadm --fail for a permanently lost member, or mdcadm "
-        "--forget if all are lost",
+        "all superblocks are written; if a member is lost for good, mdcadm "
+        f"{state.name} --fail detached; if all are, mdcadm --forget {state.name}",
     )
 
 

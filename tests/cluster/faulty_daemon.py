@@ -13,6 +13,8 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``cut``: while it is there, every message from a peer is dropped.
 * ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
 * ``refuse-sync``: while it is there, no sync can be started.
+* ``hang-hold``: while it is there, md seems to hang when it is to suspend a range.
+* ``refuse-superblocks``: this node cannot write the superblocks of the members that it names.
 * ``delay-fail``: while it is there, a committed failure of a member waits before md applies it.
 * ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
 * ``short-scan``: while it is there, a scan reads only the first two devices named to it.
@@ -38,7 +40,7 @@ from mdcluster.core.model import ArrayId, DeviceId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
 from mdcluster.md import open as opening
-from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
 from mdcluster.members import registry
@@ -82,6 +84,12 @@ class Recorder:
         except FileNotFoundError:
             return 0.0
 
+    def refuses_superblock(self, name):
+        try:
+            return name in (self.directory / "refuse-superblocks").read_text().split()
+        except FileNotFoundError:
+            return False
+
     def faulty(self, name: str) -> bool:
         return (self.directory / f"eio-{name}").exists()
 
@@ -107,6 +115,9 @@ class WatchedGate(Gate):
         at = asker.f_locals.get("offset_bytes") if asker.f_code is _WRITE_ALL.__code__ else None
         if at == SUPER_OFFSET_BYTES:
             RECORDER.freeze_if_asked("superblock")
+            if RECORDER.refuses_superblock(os.path.basename(asker.f_locals["self"].path)):
+                error = OSError(errno.EIO, "Input/output error (injected)")
+                raise device._refused(asker.f_locals["where"], "write", error)
 
     def check_copy(self) -> None:
         """Of what a sync writes: its freezing is that of `WatchedFaults`."""
@@ -161,6 +172,11 @@ class WatchedDriver(EmbeddedDriver):
             raise DriverError("Cannot allocate memory (injected)")
         await super().start_sync(array, kind, position_sectors)
         RECORDER.note("sync", kind=kind.value, position=position_sectors)
+
+    async def hold(self, array, lo_sectors, hi_sectors):
+        if (RECORDER.directory / "hang-hold").exists():
+            raise HungError("md hung while moving a suspended range (injected)")
+        await super().hold(array, lo_sectors, hi_sectors)
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
         RECORDER.note("fail")

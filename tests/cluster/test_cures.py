@@ -10,7 +10,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -35,10 +35,7 @@ ELSEWHERE = {
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
     "leaving": "vm/test_policy_leave.py::test_node_that_cannot_write_a_member_goes",
     "A member is visible by two paths": "vm/test_cures.py::test_a_full_disk",
-}
-NOT_RUN = {
-    "md_hangs",  # no fault makes md hang on demand
-    "Interrupted adoption",  # only the repeated command runs, not the steps after udev's assembly
+    "Interrupted adoption": "vm/test_cures_adoption.py::test_udev_has_assembled",
 }
 
 
@@ -345,22 +342,34 @@ def a_node_has_left(admin):
         healed(admin)
 
 
+@contextmanager
+def release_waiting_for(admin, *lost):
+    """These members vanish once --release is committed. Yields the node on which it waits."""
+    writer, other, _ = roles(admin)
+    with ExitStack() as stack:
+        with fault(writer, "refuse-superblocks", " ".join(leg.name for leg in lost)):
+            stack.enter_context(command(other, "--release", "r"))
+            until_causes(admin, other.name, "release")
+            for leg in lost:
+                leg.rename(admin.cluster.base / f"away-{leg.name}")
+        yield other.name
+
+
+def bring_back(admin, *legs):
+    for leg in legs:
+        (admin.cluster.base / f"away-{leg.name}").rename(leg)
+
+
 @cures("release", "Recover data without the cluster")
 def a_release_waits_and_only_disks_are_left(admin):
-    cluster, legs = admin.cluster, admin.legs
+    legs = admin.legs
     admin.create()
     examined = subprocess.run(["mdadm", "-E", legs[0]], capture_output=True, text=True, check=False)
     offset = int(re.search(r"Data Offset : (\d+)", examined.stdout)[1]) * 512
     assert legs[0].read_bytes()[offset:].startswith(b"\7" * (4 << 20))
 
-    writer, other, _ = roles(admin)
-    writer.arm_freeze("superblock")
-    with command(other, "--release", "r"):
-        writer.until_frozen()
-        away = legs[1].rename(cluster.base / "away")
-        writer.thaw()
-        until_causes(admin, other.name, "release")
-        away.rename(legs[1])
+    with release_waiting_for(admin, legs[1]):
+        bring_back(admin, legs[1])
     assert not any(superblock(leg).guarded for leg in legs[:2])
 
     writer, other, _ = roles(admin)
@@ -369,6 +378,25 @@ def a_release_waits_and_only_disks_are_left(admin):
         writer.until_frozen()
         writer.kill()
     writer.start()
+
+
+@cures("release")
+def a_release_goes_on_without_a_member(admin):
+    admin.create()
+    with release_waiting_for(admin, admin.legs[1]) as node:
+        admin(node, "r", "--fail", "detached")
+    assert not superblock(admin.legs[0]).guarded
+    admin(node, "-CR", "r", "-l1", "-n2", admin.legs[0], "missing")
+    admin(node, "r", "--add", admin.legs[2])
+
+
+@cures("release")
+def a_release_has_lost_all_members(admin):
+    admin.create()
+    with release_waiting_for(admin, *admin.legs[:2]) as node:
+        admin(node, "--forget", "r")
+    bring_back(admin, *admin.legs[:2])
+    admin(node, "--adopt", "--force", *admin.legs[:2])
 
 
 @cures("Only an outdated member is visible")
@@ -431,6 +459,17 @@ def a_sync_does_not_advance(admin):
     for name in "abc":
         edit(admin.cluster[name].config, "speed_max_kib = 512", "speed_max_kib = 0")
         admin(name, "--reload")
+
+
+@cures("md_hangs")
+def md_hangs(admin):
+    admin.create()
+    writer, hung, _ = roles(admin)
+    with fault(hung, "hang-hold"):
+        admin(writer.name, "r", "--fail", admin.legs[1], "--add", admin.legs[2])
+        until_causes(admin, hung.name, "md_hangs")
+        hung.kill()  # the embedded driver's reboot
+    hung.start()
 
 
 @cures("pass")

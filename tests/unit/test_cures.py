@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from mdcluster.core.waits import Cause
-from tests.cluster.test_cures import CASES, ELSEWHERE, NOT_RUN
+from tests.cluster.test_cures import CASES, ELSEWHERE
 
 TESTS = Path(__file__).parents[1]
 
@@ -15,7 +15,7 @@ def test_no_cure_is_forgotten():
     headings = re.findall(r"^#+ (.+)", procedures, re.MULTILINE)
     reasons = re.findall(r"^\* \*\*([^,.*]+)", procedures, re.MULTILINE)
     covered = {topic for topics in CASES.values() for topic in topics} | ELSEWHERE.keys()
-    assert covered == {*Cause, *headings, *reasons} - NOT_RUN
+    assert covered == {*Cause, *headings, *reasons}
     for place in ELSEWHERE.values():
         path, name = place.split("::")
         assert f"def {name}" in (TESTS / path).read_text()
