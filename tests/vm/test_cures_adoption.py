@@ -1,4 +1,4 @@
-"""The cures for an interrupted adoption, on a host whose udev takes the plain members."""
+"""The cures for an interrupted adoption, after the plain members were assembled and written."""
 
 import pytest
 
@@ -7,10 +7,8 @@ from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.test_adoption import (
     LAB,  # noqa: F401 - for conftest
     NAMED,
-    TRIGGER,
     checksum,
     mdcadm,
-    mdstat_arrays,
     native_array,
     stop_native,
 )
@@ -43,22 +41,29 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     cluster.until(lambda: "d1" in plain or superblock(lab.image("d1")).guarded, "d1 is adopted")
     cluster.power_cut("node1")
     node.boot()
-    node.run(f"{TRIGGER}; mdadm --incremental --run --scan", timeout_s=LIMIT_S)
-    assert mdstat_arrays(node)
+    for disk in ("d1", "d2"):
+        stop_native(node)  # udev has taken the disks below the lab's names for them
+        node.disks[disk].heal()
+    stop_native(node)
+    node.run(["mdadm", "--assemble", "--run", "/dev/md/data", *(f"/dev/mapper/{x}" for x in plain)])
+    node.run("dd if=/dev/urandom of=/dev/md/data bs=1M count=1 oflag=direct", timeout_s=LIMIT_S)
+    if "d1" in plain:
+        contents = checksum(node)
+    native = node.run("readlink -f /dev/md/data").out.strip()
     del cluster.command
     cluster.start_all()
     try:
         if "d1" in plain:
-            cluster.until(lambda: "data" in mdcadm(node, "--why"), "it names the array")
+            cluster.until(lambda: not cluster.detail().running, "its last boot is fenced")
             assert not node.run("mdcadm --detail --test data", check=False).ok
             stop_native(node)
             for words in ("--stop data", "--forget data", f"--adopt {NAMED}"):
                 mdcadm(node, words)
         else:
-            cluster.until(lambda: cluster.members()["d2"] == "faulty", "the plain member is out")
+            cluster.until(lambda: "faulty" in cluster.members().values(), "the plain member is out")
             cluster.until_running("data", "node1")
-            node.run("mdadm --stop --scan", check=False)  # it cannot stop the cluster's array
-            mdcadm(node, "data --remove /dev/mapper/d2")
+            node.run(f"mdadm --stop {native}")
+            mdcadm(node, "data --remove failed")
             mdcadm(node, "data --add --force /dev/mapper/d2")
         cluster.until_in_sync()
         cluster.until(lambda: node.run("mdcadm --detail --test data", check=False).ok, "healthy")
