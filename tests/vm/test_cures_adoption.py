@@ -53,16 +53,14 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     del cluster.command
     cluster.start_all()
     try:
+        cluster.until(lambda: bool(cluster.events("node1", "node_fenced")), "its last boot ends")
+        assert not node.run("mdcadm --detail --test data", check=False).ok
+        node.run(f"mdadm --stop {native}")
         if "d1" in plain:
-            cluster.until(lambda: not cluster.detail().running, "its last boot is fenced")
-            assert not node.run("mdcadm --detail --test data", check=False).ok
-            stop_native(node)
             for words in ("--stop data", "--forget data", f"--adopt {NAMED}"):
                 mdcadm(node, words)
         else:
-            cluster.until(lambda: "faulty" in cluster.members().values(), "the plain member is out")
-            cluster.until_running("data", "node1")
-            node.run(f"mdadm --stop {native}")
+            cluster.until(lambda: "faulty" in cluster.members().values(), "it is out", 40)
             mdcadm(node, "data --remove failed")
             mdcadm(node, "data --add --force /dev/mapper/d2")
         cluster.until_in_sync()
