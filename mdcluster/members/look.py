@@ -192,7 +192,7 @@ def look(path: str, *, probe: bool = True) -> Look:
         foreign,
         block_bytes=block_bytes,
         witness=witness,
-        late_release=is_late_release(path, member.superblock, member.header),
+        late_release=is_late_release(path, member.superblock, member.header, used_since),
         tail_signature_bytes=tail_bytes,
     )
 

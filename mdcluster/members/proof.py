@@ -59,17 +59,21 @@ def prove(path: str, array: UUID, device: UUID) -> Standing:
         )
     if superblock is None or not ours:
         return Standing(None, header, nonce is not None)
-    guarded = superblock.guarded or is_late_release(path, superblock, header)
+    guarded = superblock.guarded or is_late_release(path, superblock, header, used_since)
     plain = "" if guarded else plain_problem(nonce, used_since)
     return Standing(superblock, header, nonce is not None, plain, guarded)
 
 
-def is_late_release(path: str, superblock: Superblock | None, header: Header | None) -> bool:
+def is_late_release(
+    path: str, superblock: Superblock | None, header: Header | None, used_since: bool = False
+) -> bool:
     """Whether a frozen writer's --release made the superblock plain after a later --adopt.
 
     An adoption empties the rings, so only then is every commit in them newer than the superblock.
+    But an adoption that was interrupted after its first commit leaves the same, and its nonce.
+    used_since: the nonce shows that mdadm has written to the device.
     """
-    if superblock is None or superblock.guarded or header is None:
+    if superblock is None or superblock.guarded or header is None or used_since:
         return False
     if not _is(header.array_uuid, header.device_uuid, superblock.set_uuid, superblock.device_uuid):
         return False

@@ -350,17 +350,24 @@ async def test_the_next_writer_goes_on_in_the_middle(array: PlainArray, tmp_path
     assert data_of(array) == before
 
 
+@pytest.mark.parametrize("has_ring", [False, True])
 async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
-    array: PlainArray, tmp_path: Path
+    array: PlainArray, tmp_path: Path, has_ring: bool
 ) -> None:
     """A power cut between the superblocks, then a host that starts the plain half: it has what the
     other one lacks, and no bitmap tells."""
     first = Host(tmp_path)
     made = await take(first, adopt(array.paths))
     state = state_of(made)
-    await first.members.write_superblocks(
-        replace(made, state=replace(state, members=state.members[:1], next_number=1))
-    )
+    if has_ring:  # the cut came between this member's ring and its superblock
+        with open(array.paths[1], "rb") as file:
+            start = file.read(NONCE_OFFSET_BYTES + 4096)
+        await first.members.write_superblocks(made)
+        plain.patch(array.paths[1], 0, start)
+    else:
+        await first.members.write_superblocks(
+            replace(made, state=replace(state, members=state.members[:1], next_number=1))
+        )
     array.change(1, lambda one: replace(one, events=plain.EVENTS + 2))
     plain.patch(array.paths[1], 10240 * 512, b"written since")
     before, device = whole(array.paths)[1], state.members[1].device
