@@ -95,7 +95,9 @@ class Rounds:
         self._op = 0
         self.rounds: dict[int, Round] = {}
         self.missed_stop: Callable[[ArrayId, Life], bool] = lambda _array, _life: False
-        self._abandoned: dict[int, None] = {}  # the latest, oldest first
+        self.awaits_readonly: Callable[[ArrayId, Life], bool] = lambda _array, _life: False
+        # The latest, oldest first; with its array if it was a read-only round that succeeded.
+        self._abandoned: dict[int, ArrayId | None] = {}
 
     def begin_term(self, term: int) -> None:
         """Ops carry the term, so that those of two writers are never taken for one another."""
@@ -235,7 +237,10 @@ class Rounds:
             round_.replies[sender] = reply
             self._check(round_)
         elif op in self._abandoned:
-            self._env.send(sender.node, Abandon(self._term, op))  # the first one got lost
+            array = self._abandoned[op]
+            # It would admit writes again just before it applies the commit.
+            if array is None or not self.awaits_readonly(array, sender):
+                self._env.send(sender.node, Abandon(self._term, op))  # the first one got lost
 
     def on_fenced(self, life: Life) -> None:
         self._skip(life, list(self.rounds.values()))
@@ -287,7 +292,7 @@ class Rounds:
         del self.rounds[round_.op]
         self._env.timers.cancel((TIMER, str(round_.op)))
         if round_.kind is Kind.READONLY:
-            self._note_over(round_.op)  # whoever asks much later has missed what came of it
+            self._note_over(round_.op, round_.array)  # who asks much later has missed its outcome
         round_.done(round_, why)
 
     def awaited(self, array: str) -> list[str]:
@@ -306,8 +311,8 @@ class Rounds:
             if round_.array == array and round_.kind in (Kind.OPEN, Kind.SPLIT):
                 self._end(round_, "interrupted by a member failure")
 
-    def _note_over(self, op: int) -> None:
-        self._abandoned[op] = None
+    def _note_over(self, op: int, array: ArrayId | None = None) -> None:
+        self._abandoned[op] = array
         if len(self._abandoned) > ROUNDS_MAX:
             del self._abandoned[next(iter(self._abandoned))]
 

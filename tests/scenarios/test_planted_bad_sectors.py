@@ -7,6 +7,7 @@ import pytest
 
 from mdcluster.core.leader import readding
 from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.rounds import Rounds
 from mdcluster.core.rules import bad_sectors
@@ -52,6 +53,12 @@ BUGS = {
         "reshape",
         lambda *args, size_sectors: _RESHAPE(*args, size_sectors=0),
         "grow-enlarged-disks",
+    ),
+    "writable while read-only is committed": (
+        Preparing,
+        "_awaits_readonly",
+        lambda *_: False,
+        "readonly-slow-commit",
     ),
     "a pass outlives its array": (Keeper, "_drop_pass", lambda *_: None, "release-in-a-pass"),
 }

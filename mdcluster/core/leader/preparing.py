@@ -97,6 +97,13 @@ class Preparing:
         self._ties = Ties(env, rounds)
         self._short_since: dict[ArrayId, tuple[str, int]] = {}  # the start that waits for members
         rounds.missed_stop = self._missed_stop
+        rounds.awaits_readonly = self._awaits_readonly
+
+    def _awaits_readonly(self, array: ArrayId, life: Life) -> bool:
+        track, entry = self.commits.tracks.get(array), self._ledger.entries.get(array)
+        if track is None or entry is None or not isinstance(entry.state, ArrayState):
+            return False
+        return entry.state.readonly and track.applied_by.get(life, ZERO) < entry.stamp
 
     def _missed_stop(self, array: ArrayId, life: Life) -> bool:
         track = self.commits.tracks.get(array)
