@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.leader.commits import Commits
+from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -20,3 +21,9 @@ def test_force_that_is_not_stored_is_caught(monkeypatch):
     monkeypatch.setattr(Commits, "_with_old_copies", lambda _, state, *__: state)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("force-outlasts-writer.txt")).run()
+
+
+def test_stop_that_waits_for_no_writer_is_caught(monkeypatch):
+    monkeypatch.setattr(Replica, "unapplied", set())
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("shutdown-before-catching-up.txt")).run()

@@ -22,6 +22,7 @@ Rules of this file:
 * a departure that is not committed when the daemon exits becomes a leave record. Others may
   believe that at any later time, so the array is never run in that stay again;
 * where arrays outlive the daemon, its orderly stop leaves those in use running;
+* there, a new daemon may be listed by a commit that it has missed, so its stop waits for a writer;
 * a node that stops takes back what it has prepared to run: behind the commit that lists it.
 """
 
@@ -372,6 +373,8 @@ class Departures:
         for array in going:
             self.leave(array, STOPS, force=not self._outlives)
         if going or self._leaving or self._asks.pending or (self.kept and not self._still()):
+            return
+        if self._outlives and self._replica.unapplied.difference(self.kept):
             return
         self._env.timers.cancel((SHUTDOWN_TIMER,))
         self.on_shutdown_timer()
