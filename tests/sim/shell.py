@@ -76,6 +76,8 @@ from tests.sim.stopping import StoppedArray
 if TYPE_CHECKING:
     from tests.sim.hosts import Host
 
+HUNG_US = 4_000_000
+
 
 class ArrayShell(Copying):
     """Carries out what concerns arrays for one host, for one daemon."""
@@ -448,6 +450,7 @@ class ArrayShell(Copying):
                 array.freeze_to_fail(state)
             if array is not None and array.jammed:
                 array.drained.append(lambda: self._apply(effect))
+                self.host.later(HUNG_US, self._give_up_if_deadlocked, array, array.held[0])
                 return
             leaves = array is not None and self.host.life not in state.running
             if leaves and array is not None and self._drains(array, self._apply, effect):
@@ -468,6 +471,18 @@ class ArrayShell(Copying):
         lost = problem == LAST_GOOD and self.world.quirks.embedded
         block_bytes = self.world.quirks.block_bytes if self.md(ArrayId(entry.key)) else 0
         self.done(effect, Applied(entry.key, entry.stamp, problem, lost, block_bytes))
+
+    def _give_up_if_deadlocked(self, array: MdArray, write) -> None:
+        """Without error gates, a node that stops a sync and one that moves a range can wait for
+        each other. The driver's deadline ends that with a reset (docs/KERNEL.md). Any other jam
+        must end without one, so it has no deadline here."""
+        if self.md(array.uuid) is not array or write not in array.held or array.moving:
+            return
+        others = (x.md.arrays.get(array.uuid) for x in self.world.hosts if x.up)
+        if array.jammed and any(x and x.jammed and x.moving for x in others):
+            self.host.event(Held(array.uuid, 0, 0, False, "while stopping a sync", hung=True))
+        else:
+            self.host.later(HUNG_US, self._give_up_if_deadlocked, array, write)
 
     def _bring(self, state: ArrayState) -> str:
         host = self.host

@@ -215,10 +215,14 @@ class Run:
             self._vouch()
         world.run_until(end_us)
         self._heal()
-        if not world.run_until(end_us + mix.quiet_us, self._settled):
-            world.check.fail("(9) no progress: " + "; ".join(self.waits()))
+        self._settle()
         self._end()
         return world
+
+    def _settle(self) -> None:
+        world = self.world
+        if not world.run_until(world.now_us + self.mix.quiet_us, self._settled):
+            world.check.fail("(9) no progress: " + "; ".join(self.waits()))
 
     def _create(self) -> None:
         mix = self.mix
@@ -246,13 +250,14 @@ class Run:
         # A late Abandon may just have let waiting writes go.
         arrays = [array for host in world.hosts if host.md_up for array in host.md.arrays.values()]
         world.run_until(world.now_us + SECOND_US, lambda: not any(a.in_flight for a in arrays))
+        if not self._settled():  # a proposal has outlived the node that asked, or its refusal
+            self._settle()
         world.check.periodic()
         for uuid in world.workload.arrays:
             state = world.array(uuid)
             if state is None or not state.active:
                 continue
-            if self._settled():
-                world.check.health.settled(state)
+            world.check.health.settled(state)
             for block, values in enumerate(world.check.copies(state)):
                 if (uuid, block) not in world.workload.undefined and len({*values.values()}) > 1:
                     world.check.fail(f"(6) members differ at the end: block {block}: {values}")
@@ -351,7 +356,7 @@ class Run:
                 waits += [f"{uuid} still runs on {host.name}"] * (array is not None)
             elif array is None or host.life not in state.running:
                 waits.append(f"{uuid} does not run on {host.name}")
-            elif not array.clean:
+            elif not array.clean or host.core.replica.failures_pending(state.uuid):
                 waits.append(f"{uuid} holds writes of a failure on {host.name}")
             elif host.md.hold_all or array.hold != (0, 0):
                 waits.append(f"{uuid} is held on {host.name}")

@@ -255,6 +255,8 @@ class World:
     def noticed(self, host: Host, effect: Notify) -> None:
         self.load["seen_" + effect.kind] += 1
         host.gave_up = host.gave_up or effect.kind == "array_left"
+        if effect.kind == "md_hangs":
+            self.after_us(1_000_000, host.reset)
         if self.words is not None:
             self.words.effect(self, host, effect)
 
