@@ -28,7 +28,7 @@ from mdcluster.mesh.dial import keep_dialling
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.hello import Greeting, Hello
 from mdcluster.mesh.listener import Listener
-from mdcluster.mesh.options import Limits
+from mdcluster.mesh.options import PATH_PINGS, Limits
 from mdcluster.mesh.refusals import Reason, Refusal, Refusals
 from mdcluster.mesh.resolve import own_address, resolve
 from mdcluster.mesh.roster import (
@@ -107,6 +107,7 @@ class Mesh:
         self._started = True
         self.reload(self._wanted)
         self._spawn(self._keep_pinging(), "pings")
+        self._spawn(self._close_silent_links(), "silence")
 
     async def _bind(self, index: int, host: str, port: int) -> Listener:
         try:
@@ -207,9 +208,22 @@ class Mesh:
             for session in self.roster.sessions():
                 self._ping(session)
 
-    def _ping(self, session: Session) -> None:
-        if session.greeting.hello.versions[1] >= rtt.SINCE_VERSION:
+    async def _close_silent_links(self) -> None:
+        """Counts pings and not time, so that a stall of this process closes nothing."""
+        while True:
+            await asyncio.sleep(self.limits.path_ms / PATH_PINGS / 1000)
+            for session in list(self.roster.sessions()):
+                link = session.link
+                if link.silent_ticks > PATH_PINGS:
+                    self._detach(session, "the peer does not answer")
+                elif not link.silent_ticks or self._ping(session):
+                    link.silent_ticks += 1
+
+    def _ping(self, session: Session) -> bool:
+        """False if the peer is too old to answer."""
+        if answers := session.greeting.hello.versions[1] >= rtt.SINCE_VERSION:
             session.send(rtt.ping_frame())
+        return answers
 
     def _add(self, line: Line) -> None:
         peer = Peer(line, min(len(line.addresses), len(self._listeners)))
@@ -306,7 +320,7 @@ class Mesh:
         self._hand_over(session)
         if link.session is not None:
             self._detach(link.session, "the node has reconnected")
-        link.session, link.rtt_us = session, None
+        link.session, link.rtt_us, link.silent_ticks = session, None, 0
         link.changed.set()
         link.note_answered(forget=True)
         peer = link.peer
@@ -356,6 +370,7 @@ class Mesh:
         link = session.link
         if self._stopped or link.session is not session:
             return
+        link.silent_ticks = 0
         kind, payload = frame[:1], frame[1:]
         if kind == rtt.PING:
             session.send(rtt.pong_frame(frame))

@@ -12,7 +12,7 @@ from mdcluster.config.keystore import KeyPair
 from mdcluster.config.keytext import decode_key
 
 HEAD_BYTES = 1  # the kind of frame, before the payload
-_PATH_PINGS = 3  # pings of ZeroMQ within path_ms
+PATH_PINGS = 3  # on a silent link, within path_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +60,11 @@ def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
     sock.setsockopt(zmq.MAXMSGSIZE, 2 * limits.payload_max_bytes + HEAD_BYTES)
     sock.setsockopt(zmq.HANDSHAKE_IVL, limits.handshake_ms)
     sock.setsockopt(zmq.TCP_MAXRT, limits.path_ms)
-    sock.setsockopt(zmq.HEARTBEAT_IVL, limits.path_ms // _PATH_PINGS)
-    sock.setsockopt(zmq.HEARTBEAT_TIMEOUT, limits.path_ms)
+    # No ZMTP heartbeats: libzmq aborts if one is due on a dead connection whose receive queue is
+    # full (its issue 4364). The mesh pings by itself; keepalives cover peers that cannot answer.
+    sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
+    sock.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)
+    sock.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)
     sock.setsockopt(zmq.IPV6, int(is_ipv6(host)))
 
 

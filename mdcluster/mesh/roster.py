@@ -132,6 +132,7 @@ class Link:
         self.kick = asyncio.Event()
         self.changed = asyncio.Event()  # its connections or keys; wakes the dialling task
         self.rtt_us: int | None = None
+        self.silent_ticks = 0  # of the mesh's watch, since the last frame
         self.aborted_handshakes = 0  # in a row
         self.refusal: Refusal | None = None
         self._refused = False

@@ -17,7 +17,7 @@ async def run(number: int, boot_count: int, peer: int, peer_port: int) -> None:
         mesh.send(node, payload)
 
     mesh = Mesh(
-        hello(number, boot_count=boot_count),
+        hello(number, boot_count=boot_count, versions=(1, 3)),
         Line(f"n{number}", (("127.0.0.1", 0),)),
         (Line(f"n{peer}", (("127.0.0.1", peer_port),)),),
         on_message=echo,

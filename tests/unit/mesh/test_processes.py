@@ -2,16 +2,17 @@
 
 import asyncio
 import contextlib
-import dataclasses
 import signal
+import subprocess
 import sys
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from mdcluster.mesh.roster import Line
-from tests.unit.mesh.kit import LIMITS, WAIT_S, Node, established, eventually, laboratory
+from tests.unit.mesh.kit import LIMITS, WAIT_S, Node, established, eventually, hello, laboratory
 
 ROOT = Path(__file__).parents[3]
 
@@ -68,7 +69,7 @@ async def test_killed_and_back(number: int) -> None:
 @pytest.mark.parametrize("number", [1, 9], ids=["dials", "is dialled"])
 async def test_frozen_and_back(number: int) -> None:
     async with laboratory() as lab:
-        a = await lab.node(5, limits=dataclasses.replace(LIMITS, path_ms=600))
+        a = await lab.node(hello(5, versions=(1, 3)), limits=replace(LIMITS, path_ms=600))
         async with child(number, 1, a) as process:
             await echoed(a, b"before")
             process.send_signal(signal.SIGSTOP)
@@ -77,3 +78,27 @@ async def test_frozen_and_back(number: int) -> None:
             await eventually(lambda: a.up)
             await echoed(a, b"after")
             await eventually(lambda: established(a) <= 1)
+
+
+BEHIND_A_FULL_QUEUE = """
+import socket, struct, time, zmq
+from mdcluster.mesh.options import Limits, listening_socket
+context = zmq.Context()
+listener = listening_socket(context, "127.0.0.1", Limits(queue_max=1, path_ms=900))
+peer = context.socket(zmq.DEALER)
+peer.connect(f"tcp://127.0.0.1:{listener.bind_to_random_port('tcp://127.0.0.1')}")
+peer.send(b"hello")
+listener.send_multipart(listener.recv_multipart())
+connection = socket.socket(fileno=peer.recv(copy=False).get(zmq.SRCFD))
+connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+connection.detach()
+for _ in range(20):
+    peer.send(bytes(1000))
+time.sleep(0.1)
+peer.close(linger=0)
+time.sleep(1)
+"""
+
+
+def test_a_peer_that_dies_behind_a_full_queue_does_not_abort_libzmq():
+    subprocess.run([sys.executable, "-c", BEHIND_A_FULL_QUEUE], cwd=ROOT, check=True, timeout=60)
