@@ -456,6 +456,10 @@ class Election:
         self._quorum_sent = None
         self._refresh_lease()
 
+    def acked_since(self, sent_ms: int) -> set[NodeId]:
+        """The voters that have acknowledged a round sent at that time or later."""
+        return {node for node, at_ms in self._acked_ms.items() if at_ms >= sent_ms}
+
     @property
     def lease_until_ms(self) -> int:
         """Until when the writer may act: 0 if it never had a quorum in this term."""

@@ -255,6 +255,25 @@ def node_returns_apart_in_a_failover(scene):
     scene.expect(scene.writer() is scene.others[0], "the long lease ends")
 
 
+def idle_etcd(scene):
+    yield 15
+    before = scene.world.load["witness writes"]
+    for _ in range(60):
+        yield 0.5
+        warnings = [host.core.view().witness_warning for host in scene.world.hosts]
+        scene.expect(not any(warnings), f"no warning: {warnings}")
+    scene.expect(scene.world.load["witness writes"] - before == 3, "a write every 10 s")
+    scene.fail_member()
+    yield 0.3
+    stored = [entry.state for entry in scene.storage.snapshots[scene.first.node].entries]
+    scene.expect(scene.world.workload.array() in stored, "a commit is stored at once")
+    yield 1
+    scene.others[0].crash(power=True)
+    for _ in range(50):
+        yield 0.1
+        scene.expect(scene.writer() is scene.first, "the writer keeps its lease")
+
+
 SHIPPED = {
     "timing": Timing(watchdog_ms=10_000),
     "quirks": Quirks(outlives=True),
@@ -262,6 +281,7 @@ SHIPPED = {
     "trouble_us": 32 * SECOND_US,
     "quiet_us": 120 * SECOND_US,
 }
+IDLE_ETCD = SHIPPED | {"trouble_us": 55 * SECOND_US, "setup": partial(with_witness, kind="etcd")}
 _record = WitnessVoter._record
 
 
@@ -329,6 +349,11 @@ BUGS = {
         ((WitnessVoter, "_record", _claims_the_short_lease),),
         mix_of(node_returns_apart_in_a_failover, **SHIPPED),
         "(1)",
+    ),
+    "skips_heartbeats_that_it_needs": Planted(
+        ((WitnessVoter, "_hosts_suffice", lambda _: True),),
+        mix_of(idle_etcd, **IDLE_ETCD),
+        "keeps its lease",
     ),
     "a_copy_gets_a_vote": Planted(
         ((WitnessSetup, "_unverified", lambda *_: []),),

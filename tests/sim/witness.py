@@ -44,6 +44,7 @@ class Storage:
         if self._fails(host, effect):
             return
         if record := effect.record:
+            self.world.load["witness writes"] += 1
             term = max(record.term, self.records.get(host.node, record).term)
             self.records[host.node] = replace(record, term=term)
         if effect.snapshot:
@@ -80,10 +81,10 @@ class Witnesses:
         self._waived = {}  # by process: the peer whose vote it casts, until that one connects
         self._stored_alone = set()
 
-    def new(self, last_man_standing=False):
+    def new(self, last_man_standing=False, kind="disk"):
         name = f"witness-{len(self.storages)}"
         self.storages[name] = Storage(self.world, name)
-        return Witness(name, "disk", 0, last_man_standing)
+        return Witness(name, kind, 0, last_man_standing)
 
     def configure(self, witness, hosts=None):
         self.wanted = witness

@@ -24,9 +24,9 @@ LOAD_MIN = {
 }
 
 
-def with_witness(run, last_man_standing=False):
+def with_witness(run, last_man_standing=False, kind="disk"):
     witnesses = run.world.witnesses
-    witnesses.configure(witnesses.new(last_man_standing))
+    witnesses.configure(witnesses.new(last_man_standing, kind))
 
 
 def witness_mix(seed):
@@ -45,7 +45,9 @@ def witness_mix(seed):
     return replace(
         mix,
         hosts=rng.choice((2, 2, 2, 2, 3, 4, 4)),
-        setup=partial(with_witness, last_man_standing=rng.random() < 0.4),
+        setup=partial(
+            with_witness, last_man_standing=rng.random() < 0.4, kind=rng.choice(("disk", "etcd"))
+        ),
         script=lambda run: WitnessFaults(run, kinds).next(),
     )
 

@@ -72,6 +72,12 @@ class WitnessSetup:
         reports = self._live_reports(own).items()
         return [name for name, r in reports if r is None or r.verified != witness.id]
 
+    @property
+    def is_verified(self) -> bool:
+        """Whether every live voter sees the writer's heartbeats on the witness."""
+        own, witness = self._own_report(), self._node.ledger.cluster.witness
+        return own is not None and witness is not None and not self._unverified(own, witness)
+
     def tend(self) -> None:
         own, cluster = self._own_report(), self._node.ledger.cluster
         track = self._node.commits.tracks.get(CLUSTER_KEY)

@@ -8,10 +8,12 @@ Each access writes this node's record and then reads all records (Gafni and Lamp
 * It acknowledges a writer's heartbeat round and snapshot if no record has a higher term.
 * A writer that has needed the witness for `NEEDED_MS` claims a long lease there, which
   outlasts a path failover. The witness then counts for every heartbeat round that this covers.
+* etcd keeps a revision of each write. So while the hosts have a quorum by themselves, the writer
+  skips most heartbeats there. It still stores each commit, and resumes after one missed round.
 * A node has one access in flight per witness, however long that takes.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import AccessWitness
@@ -29,6 +31,10 @@ TIMER = "witness"
 IDLE_HEARTBEATS = 4
 """A follower that hears its writer reads the witness this rarely, to report on its health."""
 NEEDED_MS = 6000
+SPARSE_HEARTBEATS = 40
+"""The writer renews its record on an unneeded etcd this rarely."""
+SPARSE_SINCE = 5
+"""The feature level from which followers expect that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +61,7 @@ class Link:
     acked_term: int = 0
     # Each other node's record, and when it was first read.
     seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
+    renewed: set[NodeId] = field(default_factory=set)  # whose record was seen to change
     long_lease: bool = False  # the latest access claims one
     promised_until_ms: int = 0  # by a long lease of `acked_term`
 
@@ -68,6 +75,7 @@ class WitnessVoter:
         self._links: dict[NodeId, Link] = {}
         self._failing = False
         self._spared_ms = 0  # when this node last did not need the witness for its lease
+        self._dense_until_ms = 0  # no heartbeat is skipped before
 
     @property
     def _link(self) -> Link | None:
@@ -88,13 +96,44 @@ class WitnessVoter:
         if self._env.timers.at_ms((TIMER,)) is None:
             self._env.after((TIMER,), self._env.timing.heartbeat_ms)
         self._ack_by_promise(link, witness.id)
-        if not link.busy and self._is_due(link, intent := self._intent()):
+        if link.busy or not self._is_due(link, intent := self._intent()):
+            return
+        if self._may_skip(link, intent):
+            link.intent, self._spared_ms = intent, self._env.now_ms
+        else:
             link.intent, link.began_ms, link.busy = intent, self._env.now_ms, True
             link.long_lease = self._is_needed_for_long(intent)
             link.promised_until_ms *= link.long_lease  # a shorter record replaces the promise
             free = intent.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.fetch = self._record(link, intent), free or intent.role is Role.CANDIDATE
             self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), link.fetch))
+
+    @property
+    def _sparse_ms(self) -> int:
+        """The time between two renewals of the writer's record while it is not needed, or 0."""
+        cluster = self._node.ledger.cluster
+        assert cluster.witness is not None
+        is_sparse = cluster.witness.kind == "etcd" and cluster.level >= SPARSE_SINCE
+        return SPARSE_HEARTBEATS * self._env.timing.heartbeat_ms * is_sparse
+
+    def _may_skip(self, link: Link, intent: Intent) -> bool:
+        """Only a heartbeat that brings nothing new, and only after a calm `_sparse_ms`."""
+        now_ms, sparse_ms = self._env.now_ms, self._sparse_ms
+        if intent.role is not Role.WRITER or not sparse_ms:
+            return False
+        if link.error or link.slow or not self._hosts_suffice():
+            self._dense_until_ms = now_ms + sparse_ms
+        is_stored = link.intent is not None and replace(link.intent, round=intent.round) == intent
+        return is_stored and self._dense_until_ms <= now_ms < link.began_ms + sparse_ms
+
+    def _hosts_suffice(self) -> bool:
+        """A quorum of hosts has answered the last round, and each sees the writer's record."""
+        node, env = self._node, self._env
+        cluster = node.ledger.cluster
+        assert cluster.witness is not None
+        answered = node.election.acked_since(env.now_ms - 3 * env.timing.heartbeat_ms // 2)
+        hosts = answered - {cluster.witness.id} | {env.me.node}
+        return is_quorum(cluster, hosts, env.names) and node.witness_setup.is_verified
 
     def _is_needed_for_long(self, intent: Intent) -> bool:
         """A long lease delays this writer's successor. So it is not claimed in a short cut, nor
@@ -168,6 +207,8 @@ class WitnessVoter:
             known = link.seen.get(record.node)
             if record.node != self._env.me.node and (known is None or known[0] != record):
                 link.seen[record.node] = record, now_ms
+                if known is not None:
+                    link.renewed.add(record.node)
         role = self._node.election.role
         if link is not self._link or intent.term != self._node.ledger.term:
             return
@@ -270,7 +311,8 @@ class WitnessVoter:
         record, since_ms = link.seen.get(election.writer, (None, 0))
         if record is None or record.term != term:
             return False
-        return link.began_ms < since_ms + record.lease_ms
+        gap_ms = self._sparse_ms * (election.writer in link.renewed and record.lease_ms > 0)
+        return link.began_ms < since_ms + record.lease_ms + gap_ms
 
     def on_timer(self) -> None:
         problem = self.problem
