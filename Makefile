@@ -123,7 +123,7 @@ generated: $(READY) ## docs/MDADM.md, the page mdcadm(8) and completions, from t
 
 .PHONY: deb deb-tools deb-libraries test-debian
 DIST_PACKAGES := /usr/lib/python3/dist-packages
-DEBIAN_MODULES := blinker etcd3gw msgpack prometheus_client rich tenacity zmq
+DEBIAN_MODULES := blinker msgpack prometheus_client requests rich tenacity zmq
 
 deb: deb-tools ## the Debian package, in dist/
 	debian/build-package dist

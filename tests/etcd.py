@@ -8,7 +8,7 @@ from tests.cluster.harness import LIMIT_S, free_ports
 
 
 class Etcd:
-    def __init__(self, base, *, tls=False):
+    def __init__(self, base, *, tls=False, options=()):
         base.mkdir()
         self.base, self.data, self.process = base, base / "data", None
         client, peer = free_ports(2)
@@ -18,7 +18,7 @@ class Etcd:
             f"--initial-cluster=default={self._peer}",
             f"--initial-advertise-peer-urls={self._peer}",
         ]
-        self._server, self._client = [], []
+        self._server, self._client = [*options], []
         if tls:
             self._make_certificate()
 

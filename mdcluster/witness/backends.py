@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from mdcluster.config.quorum import Quorum
@@ -49,3 +49,12 @@ def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
             etcd.probe()
     except (MdclusterError, OSError) as error:
         yield f"the witness cannot be used: {error}"
+    else:
+        yield from filter(None, [quota_warning(settings)])
+
+
+def quota_warning(settings: Quorum) -> str:
+    """Of an etcd, over a connection of its own."""
+    with suppress(MdclusterError), closing(_etcd(settings, "check")) as etcd:
+        return etcd.quota_warning()
+    return ""

@@ -5,30 +5,23 @@ last read and is never sent again: one whose answer was lost cannot overwrite a 
 """
 
 from base64 import b64decode, b64encode
-from typing import Any, Final
-from urllib.parse import urlsplit
+from contextlib import suppress
+from typing import Final
 from uuid import UUID, uuid4, uuid5
-
-from etcd3gw.client import Etcd3Client
-from etcd3gw.exceptions import Etcd3Exception
 
 from mdcluster.config.quorum import Quorum
 from mdcluster.core.model import NodeId
-from mdcluster.files import read_bounded
+from mdcluster.witness.etcd_gateway import DEFAULT_PORT, LOGIN_TIMEOUT_S, Gateway, Json
 from mdcluster.witness.port import CODEC, Contents, Register, WitnessError
 
-DEFAULT_PORT: Final = 2379
-LOGIN_TIMEOUT_S: Final = 5.0
-"""etcd hashes passwords slowly on purpose."""
-PASSWORD_BYTES_MAX: Final = 4096
+__all__ = ["DEFAULT_PORT", "LOGIN_TIMEOUT_S", "EtcdWitness"]
+
 _ID: Final = "state/id"
 _NODES: Final = "state/nodes/"
 
-Json = dict[str, Any]
-
 
 class EtcdWitness:
-    """A witness back end. After an error it turns to the next endpoint."""
+    """A witness back end."""
 
     kind = "etcd"
 
@@ -36,14 +29,23 @@ class EtcdWitness:
         self.location = settings.location
         self._settings = settings
         self._root = f"{settings.etcd_prefix.rstrip('/')}/{cluster}/v1/"
-        self._endpoint = 0
-        self._client: Etcd3Client | None = None
+        self._gateway = Gateway(settings)
         self._revisions: dict[str, str] = {}
 
     def close(self) -> None:
-        client, self._client = self._client, None
-        if client is not None:
-            client.session.close()
+        self._gateway.close()
+
+    def quota_warning(self) -> str:
+        """Empty while less than half of etcd's quota is used, or if etcd does not say."""
+        used, quota = self._gateway.metrics(
+            "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
+        )
+        if not 0 < quota <= 2 * used:
+            return ""
+        return (
+            f"etcd uses {used / quota:.0%} of its quota, and refuses all writes when that is full: "
+            "run etcdctl compact and defrag, and set --auto-compaction-retention"
+        )
 
     def probe(self) -> None:
         """Check the connection and the credentials without writing."""
@@ -106,41 +108,7 @@ class EtcdWitness:
         return bool(self._post("kv/txn", {"compare": compare, "success": puts}).get("succeeded"))
 
     def _post(self, path: str, request: Json, attempts: int = 1) -> Json:
-        for _ in range(attempts):
-            url = self._settings.etcd[self._endpoint]
-            try:
-                client = self._client or self._connect(url)
-                reply: Json = client.post(client.get_url(path), json=request)
-                if "cluster_id" in reply["header"]:
-                    return reply
-                why = "the answer has no cluster id"
-            except Etcd3Exception as error:
-                why = error.detail_text or type(error).__name__
-            except (OSError, ValueError) as error:
-                why = str(error)
-            except (KeyError, TypeError):
-                why = "the answer is not etcd's"
-            self.close()  # also drops an expired token
-            self._endpoint = (self._endpoint + 1) % len(self._settings.etcd)
-        raise WitnessError(f"etcd at {url}: {' '.join(why.split())[:400]}")
-
-    def _connect(self, url: str) -> Etcd3Client:
-        settings, parts = self._settings, urlsplit(url)
-        self._client = client = Etcd3Client(
-            host=parts.hostname or "",
-            port=parts.port or DEFAULT_PORT,
-            protocol=parts.scheme,
-            ca_cert=settings.etcd_ca_file,
-            cert_cert=settings.etcd_cert_file,
-            cert_key=settings.etcd_key_file,
-            timeout=LOGIN_TIMEOUT_S,
-            api_path="/v3/",
-        )
-        client.session.trust_env = False  # no proxy or CA bundle from the environment
-        if settings.etcd_password_file is not None:
-            password = read_bounded(settings.etcd_password_file, PASSWORD_BYTES_MAX)
-            login = {"name": settings.etcd_user, "password": password.decode().rstrip("\r\n")}
-            reply = client.post(client.get_url("auth/authenticate"), json=login)
-            client.session.headers["Authorization"] = reply["token"]
-        client.timeout = settings.etcd_timeout_ms / 1000
-        return client
+        for _ in range(attempts - 1):
+            with suppress(WitnessError):
+                return self._gateway.post(path, request)
+        return self._gateway.post(path, request)

@@ -1,6 +1,8 @@
 """The daemon's witnesses: identifies the configured one, and carries out the core's accesses."""
 
 import asyncio
+import logging
+import time
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
@@ -11,13 +13,15 @@ from mdcluster.core.effects import AccessWitness
 from mdcluster.core.events import Event, WitnessAccessed, WitnessConfigured
 from mdcluster.core.model import ClusterState, Witness
 from mdcluster.errors import MdclusterError
-from mdcluster.witness.backends import open_backend
+from mdcluster.witness.backends import open_backend, quota_warning
 from mdcluster.witness.port import WitnessClient, WitnessError
 from mdcluster.workers import Workers
 
 IDENTIFY_S: Final = 0.5
+QUOTA_CHECK_S: Final = 3600
 _WAIT_MS: Final = 60_000
 T = TypeVar("T")
+log = logging.getLogger("mdcluster.witness")
 
 
 class Witnesses:
@@ -85,11 +89,19 @@ class Witnesses:
         return self._clients[key]
 
     async def _watch(self, settings: Quorum) -> None:
+        quota_due_s = 0.0
         while settings.location or self._clients:
             if settings.location and self._cluster().uuid:
                 self._feed(await self._identify(settings))
+            if settings.etcd and time.monotonic() >= quota_due_s:
+                quota_due_s = time.monotonic() + QUOTA_CHECK_S
+                self._spawn(self._check_quota(settings))
             self._drop_unused(settings)
             await asyncio.sleep(IDENTIFY_S)
+
+    async def _check_quota(self, settings: Quorum) -> None:
+        if warning := await self._run("quota", partial(quota_warning, settings)):
+            log.warning("%s", warning)
 
     async def _identify(self, settings: Quorum) -> WitnessConfigured:
         try:

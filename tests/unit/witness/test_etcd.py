@@ -1,12 +1,16 @@
+import socket
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.config.errors import SettingsError
 from mdcluster.config.quorum import Quorum
 from mdcluster.config.settings import parse_settings
+from mdcluster.witness import etcd_gateway
 from mdcluster.witness.backends import quorum_warnings
 from mdcluster.witness.etcd import EtcdWitness
+from mdcluster.witness.etcd_gateway import Gateway
 from mdcluster.witness.port import WitnessClient, WitnessError
 from tests.cluster.harness import free_ports
 from tests.etcd import Etcd
@@ -89,7 +93,7 @@ def test_tls_and_credentials(tmp_path):
         client = WitnessClient(EtcdWitness(good, "c"), "c")
         write(client, "a", 1)
         etcd.ctl("--user=root:r", "user", "add", "other:o")
-        client.backend._client.session.headers["Authorization"] = "expired.1"
+        client.backend._gateway._token = "expired.1"
         assert terms(write(client, "a", 2)) == {"a": 2}
         for change, why in (
             ({"etcd_ca_file": None}, "CERTIFICATE_VERIFY_FAILED"),
@@ -114,3 +118,56 @@ def test_tls_and_credentials(tmp_path):
 def test_wrong_settings(text, why):
     with pytest.raises(SettingsError, match=why):
         parse_settings(f"[quorum]\n{text}")
+
+
+def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, monkeypatch):
+    for line in ("user add root:r", "user grant-role root root", "auth enable"):
+        etcd.ctl(*line.split())
+    (tmp_path / "password").write_text("r")
+    logins = []
+    log_in = Gateway._log_in
+    monkeypatch.setattr(Gateway, "_log_in", lambda self: logins.append(log_in(self)))
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        urls = etcd.url, f"http://127.0.0.1:{frozen.getsockname()[1]}"
+        settings = Quorum(etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password")
+        gateway, request = Gateway(settings), {"key": "aw=="}
+        gateway._timeout_s = 20
+        gateway.post("kv/range", request)
+        gateway._endpoint, gateway._timeout_s = 1, 0.1
+        with pytest.raises(WitnessError, match="no answer in time"):
+            gateway.post("kv/range", request)
+        gateway._timeout_s = 20
+        gateway.post("kv/range", request)
+        assert len(logins) == 1
+        gateway._token = "expired.1"
+        gateway.post("kv/range", request)  # at once, and at the same endpoint
+        assert len(logins) == 2
+
+
+def test_a_login_gets_the_time_that_it_has_needed(tmp_path, monkeypatch):
+    (tmp_path / "password").write_text("r")
+    gateway = Gateway(Quorum(etcd=("http://e",), etcd_password_file=tmp_path / "password"))
+    clock, timeouts = [0.0], []
+
+    def send(path, request, timeout_s):
+        timeouts.append(timeout_s)
+        clock[0] += 0.1
+        reply = {"header": {"cluster_id": 1}, "token": "t"}
+        return SimpleNamespace(ok=True, json=lambda: reply)
+
+    monkeypatch.setattr(etcd_gateway, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    gateway._send = send
+    gateway._log_in()
+    gateway._log_in()
+    assert timeouts == pytest.approx([5, 0.8])
+
+
+def test_half_of_the_quota_draws_a_warning(tmp_path):
+    with Etcd(tmp_path / "etcd", options=["--quota-backend-bytes=1000000"]) as etcd:
+        settings = Quorum(etcd=(etcd.url,), etcd_timeout_ms=20_000)
+        assert list(quorum_warnings(settings, 2)) == []
+        for _ in range(6):
+            etcd.ctl("put", "key", "x" * 100_000)
+        etcd.ctl("defrag")  # commits the backend
+        (warning,) = quorum_warnings(settings, 2)
+        assert "of its quota" in warning

@@ -1,0 +1,118 @@
+"""Requests to etcd's JSON gateway: endpoints, TLS, logins and timeouts. Blocking.
+
+A login needs etcd's leader and a slow password hash, so it could outlast the writer's lease. The
+token is therefore kept until etcd rejects it, and a login gets little more time than it has needed.
+"""
+
+import re
+import time
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import requests
+
+from mdcluster.config.quorum import Quorum
+from mdcluster.files import read_bounded
+from mdcluster.witness.port import WitnessError
+
+DEFAULT_PORT: Final = 2379
+LOGIN_TIMEOUT_S: Final = 5.0
+"""Of the first login, and the most that any gets."""
+PASSWORD_BYTES_MAX: Final = 4096
+_REJECTED: Final = (400, 401, 403)
+"""HTTP statuses of an expired or outdated token. etcd has not executed such a request."""
+
+Json = dict[str, Any]
+
+
+class Gateway:
+    """Uses one endpoint until it fails, and then the next."""
+
+    def __init__(self, settings: Quorum) -> None:
+        self._settings = settings
+        self._endpoint = 0
+        self._token = ""
+        self._login_timeout_s = LOGIN_TIMEOUT_S
+        self._timeout_s = settings.etcd_timeout_ms / 1000
+        self._session = session = requests.Session()
+        session.trust_env = False  # no proxy or CA bundle from the environment
+        session.verify = str(settings.etcd_ca_file) if settings.etcd_ca_file else True
+        if cert := settings.etcd_cert_file:
+            session.cert = str(cert), str(settings.etcd_key_file or cert)
+
+    def close(self) -> None:
+        self._session.close()
+
+    def post(self, path: str, request: Json) -> Json:
+        """Executes the request at most once."""
+        try:
+            response = self._send(path, request, self._timeout_s) if self._is_logged_in else None
+            if response is None or (self._token and response.status_code in _REJECTED):
+                self._log_in()
+                response = self._send(path, request, self._timeout_s)
+            return _reply(response)
+        except requests.Timeout:
+            why = "no answer in time"
+        except (OSError, ValueError) as error:
+            why = str(error)
+        except (KeyError, TypeError, AttributeError):
+            why = "the answer is not etcd's"
+        url = self._settings.etcd[self._endpoint]
+        self._next_endpoint()
+        raise WitnessError(f"etcd at {url}: {' '.join(why.split())[:400]}")
+
+    def metrics(self, *names: str) -> list[float]:
+        """From the first endpoint that answers; 0 for those that it lacks."""
+        text = ""
+        for _ in self._settings.etcd:
+            try:
+                text = self._session.get(self._url("metrics"), timeout=LOGIN_TIMEOUT_S).text
+                break
+            except OSError:
+                self._next_endpoint()
+        found = dict(re.findall(r"^(\w+) (\d+(?:\.\d+)?(?:e\+\d+)?)$", text, re.MULTILINE))
+        return [float(found.get(name, 0)) for name in names]
+
+    def _next_endpoint(self) -> None:
+        self.close()
+        self._endpoint = (self._endpoint + 1) % len(self._settings.etcd)
+
+    def _url(self, path: str) -> str:
+        parts = urlsplit(self._settings.etcd[self._endpoint])
+        host = parts.netloc if parts.port else f"{parts.netloc.removesuffix(':')}:{DEFAULT_PORT}"
+        return f"{parts.scheme}://{host}/{path}"
+
+    def _send(self, path: str, request: Json, timeout_s: float) -> requests.Response:
+        return self._session.post(
+            self._url(f"v3/{path}"),
+            json=request,
+            headers={"Authorization": self._token} if self._token else {},
+            timeout=timeout_s,
+            allow_redirects=False,
+        )
+
+    @property
+    def _is_logged_in(self) -> bool:
+        return bool(self._token) or self._settings.etcd_password_file is None
+
+    def _log_in(self) -> None:
+        assert self._settings.etcd_password_file is not None
+        self._token = ""
+        password = read_bounded(self._settings.etcd_password_file, PASSWORD_BYTES_MAX)
+        login = {"name": self._settings.etcd_user, "password": password.decode().rstrip("\r\n")}
+        began_s, timeout_s = time.monotonic(), self._login_timeout_s
+        try:
+            self._token = _reply(self._send("auth/authenticate", login, timeout_s))["token"]
+        except requests.Timeout:
+            self._login_timeout_s = min(1.25 * timeout_s, LOGIN_TIMEOUT_S)
+            raise
+        self._login_timeout_s = min(self._timeout_s + time.monotonic() - began_s, timeout_s)
+
+
+def _reply(response: requests.Response) -> Json:
+    if not response.ok:
+        raise ValueError(response.text or f"HTTP status {response.status_code}")
+    reply: Json = response.json()
+    if "cluster_id" not in reply["header"]:
+        raise ValueError("the answer has no cluster id")
+    return reply
