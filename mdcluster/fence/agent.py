@@ -221,7 +221,8 @@ class AgentFence:
 
     async def _run(self, name: str, action: str) -> Outcome:
         command = self._agent.command
-        lines = {"action": action, "nodename": name, **self._agent.options_of(name)}
+        options = (self._metadata or Metadata()).without_unset_flags(self._agent.options_of(name))
+        lines = {"action": action, "nodename": name, **options}
         if seconds_as_ms(lines, "delay"):
             lines["delay"] = "0"
         text = "".join(f"{key}={value}\n" for key, value in lines.items())

@@ -26,6 +26,11 @@ def metadata_of(agent: Agent | None) -> Metadata:
 def agent_warnings(agent: Agent, metadata: Metadata, settings_file: Path | None) -> Iterator[str]:
     if refusal := metadata.refusal(agent):
         yield f"[fence.agent] {refusal}"
+    if agent.verify and not metadata.has_status:
+        yield (
+            f"[fence.agent] {agent.command.name} has no status action, so no fence can be "
+            "confirmed: use another agent, or set verify = false"
+        )
     own_ms = max((metadata.timeouts_ms(agent, node) for node in agent.nodes), default=0)
     if "power_timeout" in metadata.defaults and 0 < agent.deadline_ms <= own_ms:
         yield (

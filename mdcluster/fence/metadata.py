@@ -13,6 +13,7 @@ READ_DEADLINE_S = 20.0
 TIMEOUTS_S = {"login_timeout": 5, "shell_timeout": 3, "power_wait": 0, "power_timeout": 20}
 """The defaults of ClusterLabs' fencing library, for agents that publish none."""
 MARGIN_MS = 10_000
+_OFF = ("0", "no", "off", "false")
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,18 @@ class Metadata:
     fabric: bool = False
     self_unfencing: bool = False
     defaults: Mapping[str, str] = field(default_factory=dict)
+    flags: frozenset[str] = frozenset()  # its boolean options
+    has_status: bool = True
+
+    def without_unset_flags(self, options: Mapping[str, str]) -> dict[str, str]:
+        """Many agents take a flag for on if it is present, whatever its value. So one that is off
+        is sent only to override a default."""
+
+        def is_unset(name: str, value: str) -> bool:
+            values = (value, self.defaults.get(name) or "0")
+            return name in self.flags and all(one.lower() in _OFF for one in values)
+
+        return {n: v for n, v in options.items() if not is_unset(n.replace("-", "_"), v)}
 
     def refusal(self, agent: Agent) -> str:
         """Why the agent cannot be used as configured; empty if it can."""
@@ -74,4 +87,11 @@ async def read_metadata(command: Path) -> Metadata | None:
             for parameter in root.iter("parameter")
             for content in parameter.iter("content")
         },
+        flags=frozenset(
+            parameter.get("name", "")
+            for parameter in root.iter("parameter")
+            if parameter.find("content[@type='boolean']") is not None
+        ),
+        has_status=root.find(".//action") is None
+        or root.find(".//action[@name='status']") is not None,
     )

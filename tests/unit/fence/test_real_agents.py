@@ -10,7 +10,7 @@ import pytest
 from mdcluster.config.fencing import Agent
 from mdcluster.core.events import Fenced
 from mdcluster.core.timing import Timing
-from mdcluster.fence import monitor, program
+from mdcluster.fence import checks, monitor, program
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.bytime import WatchdogFence
 from mdcluster.fence.chain import FenceChain
@@ -58,6 +58,33 @@ async def test_agents_that_would_confirm_falsely_are_refused(tmp_path, name, act
     fence = AgentFence(Agent(only_metadata, {}, {"c": {}}, action=action), 0, inspect=True)
     await fence.metadata()
     assert refusal in await why(fence)
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "sent"),
+    [
+        ("fence_vmware_rest", {"ssl_insecure": "0", "ssl-secure": "No", "ssl": "1"}, ["ssl=1"]),
+        ("fence_ilo4", {"lanplus": "0", "power_wait": "0"}, ["lanplus=0", "power_wait=0"]),
+    ],
+)
+async def test_a_flag_that_is_off_is_sent_only_against_a_default(tmp_path, name, options, sent):
+    spy = tmp_path / name
+    spy.write_text(f"#!/bin/sh\ncat >{tmp_path}/input\nexec /usr/sbin/{name} -o metadata\n")
+    spy.chmod(0o755)
+    fence = AgentFence(Agent(spy, options, {"c": {}}), 0, inspect=True)
+    await fence.metadata()
+    await fence.status("c")
+    assert (tmp_path / "input").read_text().split() == ["action=status", "nodename=c", *sent]
+
+
+@pytest.mark.parametrize(("name", "warned"), [("fence_kdump", True), ("fence_dummy", False)])
+def test_an_agent_without_a_status_action_draws_a_warning(tmp_path, name, warned):
+    only_metadata = tmp_path / name
+    only_metadata.write_text(f"#!/bin/sh\nexec /usr/sbin/{name} -o metadata\n")
+    only_metadata.chmod(0o755)
+    agent = Agent(only_metadata, {}, {"c": {}})
+    warnings = "".join(checks.agent_warnings(agent, checks.metadata_of(agent), None))
+    assert ("no status action" in warnings) is warned
 
 
 async def test_the_deadline_outlasts_the_agents_own_timeouts(power):
