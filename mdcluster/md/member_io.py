@@ -415,13 +415,16 @@ def _read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None
 
 
 def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path: str) -> None:
-    flags = os.RWF_DSYNC if durable else 0
+    # A Python that was built against an old C library, as conda-forge's is, lacks this flag.
+    flags = getattr(os, "RWF_DSYNC", None) if durable else 0
     done = 0
     while done < len(data):
-        count = os.pwritev(fd, [data[done:]], offset_bytes + done, flags)
+        count = os.pwritev(fd, [data[done:]], offset_bytes + done, flags or 0)
         if count == 0:
             raise OSError(errno.EIO, f"short write at byte {offset_bytes + done}", path)
         done += count
+    if flags is None:
+        os.fdatasync(fd)
 
 
 def _punch_hole(fd: int, offset_bytes: int, length_bytes: int) -> int:

@@ -9,11 +9,12 @@ import errno
 import fcntl
 import os
 import struct
+import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.md.driver import DriverError
@@ -104,9 +105,15 @@ def _placeholder(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
         yield member
 
 
+def _memory_file() -> BinaryIO:
+    if hasattr(os, "memfd_create"):  # conda-forge's Python has none
+        return open(os.memfd_create("mdcluster-placeholder"), "wb")
+    return tempfile.TemporaryFile(dir="/dev/shm")
+
+
 def _open_loop(block_bytes: int) -> tuple[str, int]:
     """The name and descriptor of a new loop device."""
-    with open(os.memfd_create("mdcluster-placeholder"), "wb") as backing:
+    with _memory_file() as backing:
         backing.truncate(_PLACEHOLDER_BYTES)
         config = _LOOP_CONFIG.pack(backing.fileno(), block_bytes, _LO_FLAGS_AUTOCLEAR)
         for _ in range(_TRIES):

@@ -1,9 +1,11 @@
 """The door of an array of the embedded driver, by itself."""
 
 import asyncio
+import os
 
 import pytest
 
+from mdcluster.md import member_io
 from mdcluster.md.embedded.writes import Writes
 
 
@@ -31,3 +33,13 @@ async def test_held_writes_cost_the_others_nothing(monkeypatch: pytest.MonkeyPat
     writes.suspend(0, 0)
     await asyncio.gather(*held)
     assert not writes.in_flight
+
+
+def test_a_python_without_rwf_dsync_still_writes_durably(tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.delattr(os, "RWF_DSYNC", raising=False)
+    monkeypatch.setattr(os, "fdatasync", lambda fd: synced.append(os.pread(fd, 9, 0)))
+    with (tmp_path / "member").open("w+b") as file:
+        member_io._write_all(file.fileno(), memoryview(b"lazy"), 0, False, "member")
+        member_io._write_all(file.fileno(), memoryview(b"durable"), 0, True, "member")
+    assert synced == [b"durable"]

@@ -186,7 +186,7 @@ async def test_no_world_loses_data(
     """MDCLUSTER_WORLDS=first:end for others."""
     monkeypatch.setattr(io_threads, "spawn", lambda work: work())  # in order, so a world replays
     monkeypatch.setattr(os, "fdatasync", lambda _: None)  # hosts die here, files do not
-    monkeypatch.setattr(os, "RWF_DSYNC", 0)
+    monkeypatch.setattr(os, "RWF_DSYNC", 0, raising=False)
     world = World(tmp_path, seed)
     try:
         await world.run()
