@@ -18,6 +18,8 @@ TARGETS = {
     "systemd/*": "etc/systemd/system/{}",
     "udev/*": "etc/udev/rules.d/{}",
     "initramfs/*": "etc/initramfs-tools/hooks/{}",
+    "dracut/*": "usr/lib/dracut/modules.d/90mdcluster/{}",
+    "needrestart/*": "etc/needrestart/conf.d/{}",
     "ocf/*": "usr/lib/ocf/resource.d/mdcluster/{}",
     "man/*.5": "usr/local/share/man/man5/{}",
     "man/*.8": "usr/local/share/man/man8/{}",

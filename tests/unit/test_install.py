@@ -27,6 +27,8 @@ def test_uninstall_leaves_what_is_the_hosts_own(tmp_path: Path) -> None:
     assert {
         "etc/systemd/system/mdclusterd.service",
         "etc/udev/rules.d/63-mdcluster.rules",
+        "etc/needrestart/conf.d/mdcluster.conf",
+        "usr/lib/dracut/modules.d/90mdcluster/module-setup.sh",
         "usr/share/bash-completion/completions/mdcadm",
     } < files(tmp_path)
     make("uninstall", f"DESTDIR={tmp_path}")
