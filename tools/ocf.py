@@ -14,7 +14,16 @@ from pathlib import Path
 from mdcluster.control.arrays import ArrayDetail, ArrayList
 from mdcluster.control.client import Client, RefusedError, socket_path
 from mdcluster.control.errors import ControlError, NoDaemonError
-from mdcluster.control.verbs import ArrayArgs, AssembleArgs, NoArgs, Scope, StopArgs, Verb
+from mdcluster.control.protocol import Reply
+from mdcluster.control.verbs import (
+    ActivateArgs,
+    ArrayArgs,
+    AssembleArgs,
+    NoArgs,
+    Scope,
+    StopArgs,
+    Verb,
+)
 from mdcluster.core.reasons import Code
 from mdcluster.devnames import kernel_names
 from mdcluster.tools.actions import proposal
@@ -24,13 +33,19 @@ from mdcluster.tools.output import one_line
 
 SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
 RETRY_S = 0.5
+COMMIT_S = 4.0
+"""How long a stop waits for the cluster once the array does not run here."""
 SYS_BLOCK = Path("/sys/block")
 
 
 class Agent:
     """An action raises ControlError if it is worth another attempt."""
 
-    def __init__(self, name: str, client: Client, *, start_degraded: bool) -> None:
+    def __init__(
+        self, name: str, client: Client, *, start_degraded: bool, limit_s: float = 90
+    ) -> None:
+        self._limit_s = limit_s
+        self._began_s = time.monotonic()
         self._name = name
         self._client = client
         self._start_degraded = start_degraded
@@ -60,6 +75,9 @@ class Agent:
                 raise
             waiting = args._replace(proposal=proposal(), run_after_wait=True)
             self._client.call(Verb.ASSEMBLE, waiting)
+        return self._started()
+
+    def _started(self) -> int:
         if self.monitor() != SUCCESS:
             raise ControlError(f"{self._name} does not run on this node; see mdcadm --why")
         return SUCCESS
@@ -67,13 +85,35 @@ class Agent:
     def stop(self) -> int:
         try:
             if self.monitor() == SUCCESS or self._is_meant_to_run():
-                self._client.call(Verb.STOP, StopArgs(proposal(), self._name, Scope.NODE))
+                args = StopArgs(proposal(), self._name, Scope.NODE)
+                with Client(self._client.path, patience_s=0) as client:
+                    client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
             if self.monitor() == SUCCESS:  # otherwise a failed stop would fence the host in vain
                 raise
         if self.monitor() == SUCCESS:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
         return SUCCESS
+
+    def _on_waiting(self, reply: Reply) -> None:
+        """The cluster may wait for a quorum or for another node's fence, and the stop would time
+        out. The daemon goes on with the request without us."""
+        waited_s = time.monotonic() - self._began_s
+        if waited_s >= COMMIT_S and (waited_s >= self._limit_s or self.monitor() != SUCCESS):
+            raise ControlError(f"cannot stop {self._name}: {reply.text}")
+
+    def migrate_to(self) -> int:
+        """On the source, which keeps the array until its stop."""
+        if self.monitor() != SUCCESS:
+            return _fail(ERR_GENERIC, f"{self._name} does not run on this node")
+        return SUCCESS
+
+    def migrate_from(self) -> int:
+        """On the target: activate an exclusive array beside its owner."""
+        if not self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).exclusive:
+            return self.start()
+        self._client.call(Verb.ACTIVATE, ActivateArgs(proposal(), self._name, migrate=True))
+        return self._started()
 
     def _is_meant_to_run(self) -> bool:
         arrays = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
@@ -93,22 +133,28 @@ def _in_kernel(name: str) -> bool:
 
 
 def main(action: str) -> int:
-    if not _parameter("array"):
-        return _fail(ERR_CONFIGURED, "the parameter array is missing; example: array=data")
     try:
-        name = values.array_name(_parameter("array"))
-        values.new_name(name)
+        name = _array_name()
     except values.UsageError as error:
-        return _fail(ERR_CONFIGURED, f"parameter array: {error}")
+        # No such array was ever started, and a failed stop gets the node fenced.
+        return SUCCESS if action == "stop" else _fail(ERR_CONFIGURED, f"parameter array: {error}")
     if action == "validate-all":
         return SUCCESS
     degraded = _parameter("start_degraded").lower() in ("true", "yes", "on", "1")
     timeout = _parameter("CRM_meta_timeout")
-    timeout_s = int(timeout) / 1000 if timeout.isdecimal() else 20
+    limit_s = 0.75 * (int(timeout) / 1000 if timeout.isdecimal() else 20)
     with Client(socket_path(_parameter("socket")), patience_s=0) as client:
-        agent = Agent(name, client, start_degraded=degraded)
-        actions = {"start": agent.start, "stop": agent.stop, "monitor": agent.monitor}
-        return _retry(actions[action], 0.75 * timeout_s)
+        agent = Agent(name, client, start_degraded=degraded, limit_s=limit_s)
+        actions = (agent.start, agent.stop, agent.monitor, agent.migrate_to, agent.migrate_from)
+        return _retry({one.__name__: one for one in actions}[action], limit_s)
+
+
+def _array_name() -> str:
+    if not _parameter("array"):
+        raise values.UsageError("it is missing; example: array=data")
+    name = values.array_name(_parameter("array"))
+    values.new_name(name)
+    return name
 
 
 def _retry(action: Callable[[], int], limit_s: float) -> int:

@@ -25,6 +25,7 @@ class Cause(StrEnum):
     UNGATED = "ungated"  # a member waits for its error gate
     FORK = "fork"  # two halves of an array were each used without the other
     RUNNER = "runner"  # no node runs the array
+    TWO_OWNERS = "two_owners"  # an exclusive array is active on two nodes, for a migration
     RELEASE = "release"  # an array is being given back
     HOLDS = "holds"  # a pass waits for nodes to hold their writes
     SUSPENDED = "suspended"  # a suspended range has not moved for a long time

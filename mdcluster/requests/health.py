@@ -19,6 +19,8 @@ PROBLEMS_MAX: Final = 64
 SHARED_AFTER_MS: Final = 500
 """Shorter waits are part of normal operation, and not sent to other nodes."""
 SLOW_MS: Final = 5000
+MIGRATION_MS: Final = 900_000
+"""After this long, a second owner was probably left behind."""
 
 _OF_NODE: Final = frozenset({Cause.WRITER, Cause.LEASE, Cause.HUNG})
 """They concern every array of the node that reports them."""
@@ -49,6 +51,7 @@ class Condition(NamedTuple):
 
 def _is_problem(wait: Waiting) -> bool:
     slow = wait.cause in _DEGRADING_IF_SLOW and wait.since_ms >= SLOW_MS
+    slow = slow or (wait.cause == Cause.TWO_OWNERS and wait.since_ms >= MIGRATION_MS)
     return slow or wait.cause in _BLOCKING or wait.cause in _DEGRADING
 
 

@@ -4,7 +4,6 @@ The core's view says what is committed and applied; the driver and the registry 
 this host knows: paths, dirty chunks, writes in flight. Nothing here waits for a device.
 """
 
-import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -226,8 +225,17 @@ def waiting(view: NodeView, array: ArrayId | None = None) -> tuple[Waiting, ...]
         for w in dict.fromkeys(view.waiting)
         if array is None or w.key == array
     ]
-    still = (_still(state) for state in states if array is None or state.uuid == array)
-    return (*found, *itertools.chain.from_iterable(still))
+    for state in (one for one in states if array is None or one.uuid == array):
+        found += [*_still(state), *_two_owners(state, names)]
+    return tuple(found)
+
+
+def _two_owners(state: ArrayState, names: dict[str, str]) -> Iterator[Waiting]:
+    if state.exclusive and len(nodes := {life.node for life in state.running}) > 1:
+        owners = tuple(sorted(names.get(node, node) for node in nodes))
+        text = f"is exclusive, but active on {' and '.join(owners)} for a migration"
+        ends = f"you run mdcadm --deactivate {state.name} on the node that does not use it"
+        yield Waiting(state.name, text, 0, Cause.TWO_OWNERS.value, owners, ends)
 
 
 def _still(state: ArrayState) -> Iterator[Waiting]:

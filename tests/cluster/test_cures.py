@@ -484,6 +484,17 @@ def nobody_owns_it(admin):
     admin("c", "--assemble", "r")
 
 
+@cures("two_owners")
+def a_migration_is_not_finished(admin):
+    admin.create()
+    admin.cluster.until(lambda: "in use" not in admin("a", "--exclusive", "r", code=None), "idle")
+    admin("b", "--activate", "--migrate", "r")
+    until_causes(admin, "c", "two_owners")
+    admin("b", "--deactivate", "r")
+    admin("a", "--shared", "r")
+    admin("a", "--assemble", "r")
+
+
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_the_cure_works_and_keeps_the_data(admin, case):
     case(admin)

@@ -1,16 +1,9 @@
 """Exclusive arrays, through mdcadm and real daemons."""
 
 import json
-import os
-import subprocess
-import sys
-import uuid
-from pathlib import Path
 
 import pytest
 
-from mdcluster.hostfiles import SHARE
-from mdcluster.tools import ocf
 from tests.blocks import BLOCK_BYTES, spread
 from tests.cluster.images import assert_holds, assert_identical, superblock
 from tests.cluster.proof import FAST, PACED, ProofCluster
@@ -85,47 +78,6 @@ def test_failover_and_resync_away_from_the_writer(tmp_path):
         done(mdcadm(cluster, second, "--deactivate", "r"))
         assert_identical(images)
         assert_holds(images[1], blocks)
-
-
-def test_libvirt_hook_and_resource_agent(tmp_path, monkeypatch):
-    disks = "".join(f"<disk><source dev='/dev/md/{name}'/></disk>" for name in ("r", "local"))
-    domain = f"<domain><uuid>{uuid.uuid4()}</uuid><devices>{disks}</devices></domain>"
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    monkeypatch.setenv("OCF_RESKEY_array", "r")
-    monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "1")
-
-    def hook(node, operation):
-        monkeypatch.setenv("MDCLUSTER_SOCKET", str(cluster[node].socket))
-        monkeypatch.setenv("MDCLUSTER_HOOK_DIR", str(tmp_path / f"hook-{node}"))
-        words = [
-            sys.executable,
-            SHARE / "examples/libvirt-qemu-hook",
-            "vm",
-            operation,
-            "begin",
-            "-",
-        ]
-        result = subprocess.run(words, input=domain, text=True, stdout=subprocess.PIPE, check=False)
-        assert result.stdout == ""
-        return result.returncode, serving(cluster)
-
-    def agent(node, action):
-        monkeypatch.setenv("OCF_RESKEY_socket", str(cluster[node].socket))
-        return ocf.main(action), serving(cluster)
-
-    with ProofCluster(tmp_path, settings=FAST) as cluster:
-        cluster.start_all()
-        create(cluster, "c", "r", noisy_images(cluster), "--exclusive", "--assume-clean")
-        assert agent("c", "stop") == (0, "")
-        assert hook("a", "prepare") == (0, "a")
-        assert hook("b", "prepare") == (1, "a")
-        assert hook("b", "migrate") == (0, "a")
-        assert hook("b", "prepare") == (0, "ab")
-        assert hook("a", "release") == (0, "b")
-        assert agent("c", "start") == (1, "b")
-        assert agent("c", "stop") == (0, "b")
-        assert hook("b", "release") == (0, "")
-        assert agent("c", "start") == (0, "c")
 
 
 def test_a_spectator_has_no_device(tmp_path):

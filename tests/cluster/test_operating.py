@@ -88,7 +88,7 @@ async def test_resource_agent(cluster, monkeypatch):
             codes.append(ocf.main(action))
         return codes
 
-    assert agent("monitor", "abc") == [7, 0, 0]
+    assert agent("stop", "a") + agent("monitor", "abc") == [0, 7, 0, 0]
     assert agent("stop", "bc") + agent("start", "a") == [0, 0, 0]
     assert agent("monitor", "abc") == [0, 7, 7]
     client = await NbdClient.connect(cluster.sockets("r")["a"], "r")
