@@ -11,10 +11,16 @@ from uuid import UUID, uuid4, uuid5
 
 from mdcluster.config.quorum import Quorum
 from mdcluster.core.model import NodeId
-from mdcluster.witness.etcd_gateway import DEFAULT_PORT, LOGIN_TIMEOUT_S, Gateway, Json
+from mdcluster.witness.etcd_gateway import (
+    DEFAULT_PORT,
+    LOGIN_TIMEOUT_S,
+    PASSWORD_BYTES_MAX,
+    Gateway,
+    Json,
+)
 from mdcluster.witness.port import CODEC, Contents, Register, WitnessError
 
-__all__ = ["DEFAULT_PORT", "LOGIN_TIMEOUT_S", "EtcdWitness"]
+__all__ = ["DEFAULT_PORT", "LOGIN_TIMEOUT_S", "PASSWORD_BYTES_MAX", "EtcdWitness", "Json"]
 
 _ID: Final = "state/id"
 _NODES: Final = "state/nodes/"

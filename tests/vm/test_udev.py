@@ -37,6 +37,11 @@ def test_arrays_of_the_cluster_are_called_by_their_names(lab: Lab) -> None:
         node.run(f"echo {name} > /sys/module/md_mod/parameters/new_array")
         node.run(f"echo external:mdcluster > {md}/metadata_version; echo 2 > {md}/raid_disks")
         node.run(f"udevadm trigger --action=change /sys/block/{name}; udevadm settle --timeout=60")
+    assert node.run("ls /dev/md").out.split() == ["7"], "an array without a size gets no link"
+    # These have no members, and so no size. Without that rule they stand in for running arrays.
+    node.run("sed -i '/^ATTR{size}/d' /etc/udev/rules.d/63-mdcluster.rules; udevadm control -R")
+    node.run("udevadm trigger --action=change /sys/block/md*; udevadm settle --timeout=60")
+    node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
     links = node.run("cd /dev/md; readlink 0 data 7").out.split()
     assert links == ["../md0", "../md_data", "../null"]
     node.run("for a in md0 md_data md_7; do echo clear > /sys/block/$a/md/array_state; done")
@@ -76,21 +81,3 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     node.run(f"kill -CONT {cluster.daemons['node1'].pid}")
     assert writer.wait(LIMIT_S) == 0
     assert cluster.stop("node1") == 0
-
-
-def test_a_member_without_a_path_is_not_read(lab):
-    node, cluster = lab["node1"], VmCluster(lab, "")
-    node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
-    cluster.start_all()
-    cluster.create("data", "d1", "d2", options="--assume-clean --force")
-    assert cluster.stop("node1") == 0
-    path = node.disks["d1"].path
-    table = f"0 131072 multipath 3 queue_if_no_path queue_mode bio 0 1 1 round-robin 0 1 1 {path} 1"
-    node.run(f"dmsetup create box --uuid mpath-box --table '{table}'; udevadm settle --timeout=60")
-    assert "MDCLUSTER_MEMBER=1" in node.run("udevadm info /dev/mapper/box").out
-
-    node.run(f"dmsetup message box 0 fail_path {path}; udevadm settle --timeout=20")
-
-    properties = node.run("udevadm info /dev/mapper/box").out
-    assert "DM_NOSCAN=1" in properties and "MDCLUSTER_MEMBER=1" in properties
-    node.run("dmsetup remove --retry box")

@@ -168,6 +168,6 @@ def test_half_of_the_quota_draws_a_warning(tmp_path):
         assert list(quorum_warnings(settings, 2)) == []
         for _ in range(6):
             etcd.ctl("put", "key", "x" * 100_000)
-        etcd.ctl("defrag")  # commits the backend
+            etcd.ctl("defrag")  # commits the backend, and frees pages that would fill the quota
         (warning,) = quorum_warnings(settings, 2)
         assert "of its quota" in warning
