@@ -46,6 +46,7 @@ class Agent:
     ) -> None:
         self._limit_s = limit_s
         self._began_s = time.monotonic()
+        self._has_run = False  # at some time during this stop
         self._name = name
         self._client = client
         self._start_degraded = start_degraded
@@ -84,12 +85,14 @@ class Agent:
 
     def stop(self) -> int:
         try:
-            if self.monitor() == SUCCESS or self._is_meant_to_run():
+            runs = self.monitor() == SUCCESS
+            self._has_run |= runs
+            if runs or self._is_meant_to_run():
                 args = StopArgs(proposal(), self._name, Scope.NODE)
                 with Client(self._client.path, patience_s=0) as client:
                     client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
-            if self.monitor() == SUCCESS:  # otherwise a failed stop would fence the host in vain
+            if not self._is_stopped():  # otherwise a failed stop would fence the host in vain
                 raise
         if self.monitor() == SUCCESS:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
@@ -99,8 +102,19 @@ class Agent:
         """The cluster may wait for a quorum or for another node's fence, and the stop would time
         out. The daemon goes on with the request without us."""
         waited_s = time.monotonic() - self._began_s
-        if waited_s >= COMMIT_S and (waited_s >= self._limit_s or self.monitor() != SUCCESS):
+        if waited_s >= COMMIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
+
+    def _is_stopped(self) -> bool:
+        """md stops before the commit, and starts again if the cluster abandons that."""
+        if self.monitor() == SUCCESS:
+            return False
+        with suppress(NoDaemonError):
+            return not self._has_run or self._detail().stopped_here
+        return True
+
+    def _detail(self) -> ArrayDetail:
+        return self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
 
     def migrate_to(self) -> int:
         """On the source, which keeps the array until its stop."""
@@ -110,7 +124,7 @@ class Agent:
 
     def migrate_from(self) -> int:
         """On the target: activate an exclusive array beside its owner."""
-        if not self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).exclusive:
+        if not self._detail().exclusive:
             return self.start()
         self._client.call(Verb.ACTIVATE, ActivateArgs(proposal(), self._name, migrate=True))
         return self._started()

@@ -8,10 +8,12 @@ import sys
 import uuid
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from mdcluster.control.arrays import Waiting
+from mdcluster.control.errors import ControlError
 from mdcluster.control.shape import build
 from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.hostfiles import SHARE
@@ -156,6 +158,23 @@ def test_a_stop_of_what_never_ran_needs_no_quorum(cluster, agent):
     cluster["b"].freeze()
     cluster["c"].freeze()
     assert agent("a", "stop", 10**8)[0] == 0
+
+
+@pytest.mark.parametrize("committed", [False, True])
+def test_a_stop_succeeds_only_once_it_cannot_be_undone(monkeypatch, committed):
+    """md has stopped, and the request still waits."""
+
+    def wait(*_):
+        monkeypatch.setattr(ocf.Agent, "monitor", lambda _: ocf.NOT_RUNNING)
+        raise ControlError("waiting for a quorum")
+
+    monkeypatch.setattr(ocf.Agent, "monitor", lambda _: ocf.SUCCESS)
+    monkeypatch.setattr(ocf.Agent, "_is_meant_to_run", lambda _: True)
+    monkeypatch.setattr(ocf.Client, "call", wait)
+    monkeypatch.setattr(ocf.Client, "ask", lambda *_: SimpleNamespace(stopped_here=committed))
+    monkeypatch.setenv("OCF_RESKEY_array", "r")
+    monkeypatch.setenv("OCF_RESKEY_CRM_meta_timeout", "1")
+    assert ocf.main("stop") == (ocf.SUCCESS if committed else ocf.ERR_GENERIC)
 
 
 @pytest.mark.parametrize("name", ["", "/dev/md/data/", "a b"])
