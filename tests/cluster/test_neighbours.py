@@ -212,3 +212,10 @@ def test_the_hook_knows_kernel_names_and_partitions():
         "/dev/md/other": None,
     }
     assert {path: array_of(path, names) for path in expected} == expected
+
+
+def test_the_hook_leaves_a_hosts_own_array_of_the_same_name_alone(monkeypatch):
+    array_of = runpy.run_path(HOOK)["array_of"]
+    assert array_of("/dev/md499", {"499"}) == "499"
+    monkeypatch.setattr(os.path, "exists", lambda path: path == "/dev/md499")
+    assert array_of("/dev/md499", {"499"}) is None
