@@ -28,6 +28,8 @@ def cluster(tmp_path):
         for name in "rs":
             made.create(name, [made.image(f"{name}{leg}", 13) for leg in range(2)])
             made.until_in_sync(name)
+        for daemon in made.living:
+            daemon.until("io_resumed")  # the first I/O lease takes two heartbeats
         yield made
 
 
