@@ -190,7 +190,14 @@ def a_daemon_does_not_start(admin):
     assert exit_code() == 3
     shutil.rmtree(daemon.state_dir)
     daemon.start()
-    until_causes(admin, "a", "vote")
+
+    def seen_by_a():
+        """Not as a report from b, which may reconnect first: a admits only whom it hears."""
+        return "vote" in [
+            one["cause"] for one in json.loads(admin("a", "--why", "--json"))["waiting"]
+        ]
+
+    admin.cluster.until(seen_by_a, "a names the missing vote")
     admin.cure("a", "vote")
 
 

@@ -1,7 +1,8 @@
 """Worlds with two sites. Each has hosts and a storage box; a witness is reachable from both.
 
 A site loses its power, all links to the other site, or only the storage link, and returns. Nobody
-helps, except to reboot hosts that reservations have locked out. Three more invariants hold here:
+helps, except to reboot hosts that reservations have locked out, and to add a disk anew whose
+superblock the power cut has torn. Three more invariants hold here:
 
 * writes go on within a bound, on the writer's side if both sides are alive;
 * every member returns;
@@ -14,7 +15,7 @@ from random import Random
 
 from mdcluster.core.effects import NEVER
 from mdcluster.core.events import Fenced, FenceWaits, SitesFound
-from mdcluster.core.model import MemberState, ReAddMember
+from mdcluster.core.model import AddMember, MemberState, ReAddMember, RemoveMember
 from mdcluster.core.reservations import to_preempt
 from mdcluster.fence.provider import reprieve
 from tests.sim.faults import SECOND_US
@@ -225,7 +226,8 @@ class SiteFaults:
         load = self.world.load
         load["fences deferred"] += len(state.unfenced) > len(before.unfenced)
         for member in state.members:
-            was = before.member(member.device)
+            if (was := before.member(member.device)) is None:
+                continue
             if member.state is MemberState.RECOVERING and was.state is MemberState.FAULTY:
                 load["members back by bitmap"] += member.by_bitmap
                 load["members back in full"] += not member.by_bitmap
@@ -258,15 +260,32 @@ class SiteFaults:
             return ["the array is not created"]
         out = [m for m in state.members if m.state is not MemberState.IN_SYNC]
         away = [m for m in out if m.site or m.site_loss or m.state is MemberState.RECOVERING]
+        out += state.removed if state.degraded else ()
         if all(wish.settled for wish in self.world.workload.wishes.values()):
-            for member in (m for m in out if m not in away):
-                self.world.workload.wish(ReAddMember(self.uuid, member.device, ""))
+            for member in out:
+                if self._has_torn_superblock(member):
+                    self._add_anew(state, member)
+                elif member not in away and member in state.members:
+                    self.world.workload.wish(ReAddMember(self.uuid, member.device, ""))
         locked = [
             host.name
             for host in self.world.hosts
             if host.md_up and any(host.life in d.preempted for d in self.world.disks.values())
         ]
         return [f"{x} is out" for x in (*(m.device for m in out), *locked, *state.unfenced)]
+
+    def _has_torn_superblock(self, member):
+        disk = self.world.disk_of(member.device)
+        return member.state is MemberState.FAULTY and disk is not None and disk.torn
+
+    def _add_anew(self, state, member):
+        """What the refusal of its re-add says to do: nothing proves where that disk has been."""
+        load = self.world.workload
+        if member in state.members:
+            load.wish(RemoveMember(self.uuid, member.device))
+        else:
+            new = load.new_member(self.world.disk_of(member.device).path)
+            load.wish(AddMember(self.uuid, replace(new, site=member.site)), force=True)
 
 
 def _setup(named, reservations, aborts, run):

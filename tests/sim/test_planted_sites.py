@@ -14,7 +14,7 @@ from tests.sim import overtaking, scenes
 from tests.sim.cores import node_core
 from tests.sim.network import Weather
 from tests.sim.planted import Planted, planted
-from tests.sim.site_worlds import mix_with
+from tests.sim.site_worlds import mix_with, site_mix
 from tests.sim.swarm import run_seed
 from tests.sim.world import SIM_TIMING, Quirks
 
@@ -117,3 +117,10 @@ def test_is_caught(name):
         seed, why = next(((seed, why) for seed, why in found if why), (None, ""))
     assert seed is not None and bug.shows in why and "the core raised" not in why
     assert run_seed(seed, node_core, bug.mix())[1] == ""
+
+
+def test_a_member_with_a_torn_superblock_is_added_anew():
+    seed = 110646307  # the power fails while the writer stores a superblock
+    after, violation = run_seed(seed, node_core, site_mix(seed))
+    assert violation == "" and after.load["torn_superblocks"]
+    assert "dev-3" in [member.device for member in after.workload.array().in_sync]

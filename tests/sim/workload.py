@@ -580,6 +580,7 @@ class Workload:
         if state is not None:
             self.world.load["admin_raid_disks"] += 1
             count = self.world.rng.randint(max(len(state.in_sync) - 1, 1), 4)
+            count += count == state.raid_disks < 4  # the same number would change nothing
             self.wish(SetRaidDisks(state.uuid, count), force=True)
 
     def size(self) -> None:
