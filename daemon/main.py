@@ -22,13 +22,14 @@ from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
 from mdcluster.control.access import group_warnings
 from mdcluster.core.timing import proof
 from mdcluster.daemon.errors import exit_code
-from mdcluster.daemon.host import doubts
+from mdcluster.daemon.host import ROOT, doubts
 from mdcluster.daemon.keys import plain_text_warnings, print_key
 from mdcluster.daemon.resources import take_resources
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.sites import site_warnings
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.build import check_names, described
+from mdcluster.fence.corosync import corosync_warnings
 from mdcluster.fence.watchdog import WatchdogError, watchdog_of
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import own_address, resolve
@@ -171,6 +172,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: P
         errors.insert(0, error)  # the daemon comes to it first
     warnings += quorum_warnings(settings.quorum, len(file.voters))
     warnings += site_warnings(settings, file)
+    warnings += corosync_warnings(settings, len(file.voters), ROOT)
     for text in (*doubts(settings, settings_file), *warnings):
         print(f"mdclusterd: warning: {text}", file=sys.stderr)
     codes = [_fail(error) for error in errors]

@@ -6,12 +6,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from mdcluster.config.settings import Settings
+from mdcluster.core.timing import Timing
 from mdcluster.fence.build import settle_ms
 from mdcluster.fence.metadata import Metadata, seconds_as_ms
 from mdcluster.fence.provider import RESTART_MS
 
 TAKEOVER_MS = 2_000
 """Allowance from the confirmed fence to the release of the suspended range."""
+SWITCH_MS = 5_000
+"""Allowance for a fence agent to log in and cut the power."""
 O2CB_BEAT_MS = 2_000
 O2CB_THRESHOLD = 31
 """o2cb resets a host threshold - 1 beats after its last complete heartbeat, and the stalled one
@@ -29,7 +32,7 @@ def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
     and costs landed_ms.
     """
     timing, agent = settings.timing, settings.fence.agent
-    start_ms = max(RESTART_MS, timing.fence_delay_ms, timing.evict_ms)
+    start_ms = _fence_start_ms(timing)
     reboot_ms = timing.landed_ms if settings.driver.kind == "kernel" else 0
     found = {}
     if settings.fence.reservations:
@@ -43,8 +46,25 @@ def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
         )
     if timing.watchdog_fence_ms is not None:
         found["watchdog"] = timing.watchdog_fence_ms
-    elections_ms = 2 * (2 * timing.election_max_ms - timing.election_min_ms)
-    return {name: elections_ms + ms + TAKEOVER_MS for name, ms in found.items()}
+    return {name: _elections_ms(timing) + ms + TAKEOVER_MS for name, ms in found.items()}
+
+
+def power_off_ms(settings: Settings) -> int | None:
+    """Until a host that is cut off has been switched off or reset. None: it keeps running."""
+    timing, agent = settings.timing, settings.fence.agent
+    found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
+    if agent is not None and agent.nodes:
+        delay_ms = max(seconds_as_ms(agent.options_of(node), "delay") for node in agent.nodes)
+        found.append(_elections_ms(timing) + _fence_start_ms(timing) + delay_ms + SWITCH_MS)
+    return min(found, default=None)
+
+
+def _fence_start_ms(timing: Timing) -> int:
+    return max(RESTART_MS, timing.fence_delay_ms, timing.evict_ms)
+
+
+def _elections_ms(timing: Timing) -> int:
+    return 2 * (2 * timing.election_max_ms - timing.election_min_ms)
 
 
 def longest_stall_ms(settings: Settings, metadata: Metadata) -> int | None:

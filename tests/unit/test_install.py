@@ -38,3 +38,17 @@ def test_uninstall_leaves_what_is_the_hosts_own(tmp_path: Path) -> None:
 def test_nothing_of_an_earlier_build_is_installed() -> None:
     steps = make("--dry-run", "install")
     assert 0 <= steps.find("rm -rf build") < steps.find("pip install")
+
+
+def test_unit_and_init_script_start_after_the_disks_and_before_their_users():
+    def words(file, key):
+        lines = (ROOT / "daemon" / file).read_text().splitlines()
+        return {word for line in lines if line.startswith(key) for word in line[len(key) :].split()}
+
+    disks = ("open-iscsi", "iscsi-shutdown", "fcoe", "blk-availability", "multipathd")
+    assert {f"{name}.service" for name in disks} <= words("mdclusterd.service", "After=")
+    users = {"remote-fs-pre.target", "pacemaker.service", "libvirtd.service"}
+    assert users <= words("mdclusterd.service", "Before=")
+    assert "open-iscsi" in words("mdclusterd.init", "# Should-Start:")
+    assert "mountnfs" in words("mdclusterd.init", "# X-Start-Before:")
+    assert "$remote_fs" not in words("mdclusterd.init", "# Required-Start:")

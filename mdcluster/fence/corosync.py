@@ -1,0 +1,73 @@
+"""Warnings where corosync or the DLM on this host would decide differently from mdcluster."""
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.config.settings import Settings
+from mdcluster.fence.stall import power_off_ms
+
+TOKEN_MS = 3_000
+TOKEN_COEFFICIENT_MS = 650
+"""corosync.conf(5): added to the token for each node after the second."""
+CONSENSUS_PER_TOKEN = 1.2
+_TIE_BREAKER = re.compile(r"^\s*(?:(?:two_node|auto_tie_breaker)\s*:\s*1\b|device\s*\{)", re.M)
+_DLM_UNFENCED = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
+
+
+def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[str]:
+    conf = _read(root, "etc/corosync/corosync.conf")
+    nodes = len(re.findall(r"^\s*node\s*\{", conf, re.M))
+    if nodes < 2:  # not installed, or the example that comes with the package
+        return
+    if nodes != voters:
+        yield (
+            f"corosync has {nodes} nodes and clusterips has {voters} voters, so they can keep "
+            "different sides of a split network; list the same hosts in both"
+        )
+    coefficient_ms = _number(conf, "token_coefficient", TOKEN_COEFFICIENT_MS)
+    token_ms = _number(conf, "token", TOKEN_MS) + (nodes - 2) * coefficient_ms
+    if token_ms <= settings.timing.suspect_ms:
+        yield (
+            f"corosync's token of {token_ms} ms can start the recovery of a dead node before "
+            f"reads are pinned; raise it above timing.suspect_ms = {settings.timing.suspect_ms}"
+        )
+    if nodes % 2 == 0 and _TIE_BREAKER.search(conf):
+        consensus_ms = _number(conf, "consensus", round(token_ms * CONSENSUS_PER_TOKEN))
+        yield from _tie_warnings(token_ms + consensus_ms, power_off_ms(settings))
+    if _DLM_UNFENCED.search(
+        _read(root, "etc/dlm/dlm.conf", "etc/default/dlm", "etc/sysconfig/dlm")
+    ):
+        yield (
+            "the DLM's fencing is switched off, so GFS2 and lvmlockd can take the locks of a host "
+            "that still writes; remove enable_fencing=0 or -f 0"
+        )
+
+
+def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
+    """corosync does not know the witness, so its losing side must be off before it decides."""
+    risk = "if the network splits evenly, each side can fence the other"
+    if off_ms is None:
+        yield f"corosync has its own tie-breaker: {risk}; add a [fence] agent or watchdog"
+    elif decides_ms < off_ms:
+        seconds = -(-off_ms // round(1000 * (1 + CONSENSUS_PER_TOKEN)))
+        yield (
+            f"corosync breaks a tie after {decides_ms / 1000:.0f} s, and mdcluster can take "
+            f"{off_ms / 1000:.0f} s: {risk}; set token: {seconds}000 and no consensus in "
+            "corosync.conf"
+        )
+
+
+def _read(root: Path, *files: str) -> str:
+    """The files that exist, without comments."""
+    text = ""
+    for file in files:
+        with suppress(OSError):
+            text += (root / file).read_text(errors="replace") + "\n"
+    return re.sub("#.*", "", text)
+
+
+def _number(conf: str, key: str, default: int) -> int:
+    found = re.findall(rf"^\s*{key}\s*:\s*([0-9]{{1,9}})\b", conf, re.M)
+    return int(found[-1]) if found else default
