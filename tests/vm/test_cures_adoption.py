@@ -55,6 +55,8 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     try:
         cluster.until(lambda: bool(cluster.events("node1", "node_fenced")), "its last boot ends")
         assert not node.run("mdcadm --detail --test data", check=False).ok
+        if "d1" not in plain:  # the cluster's array starts while the other still has its name
+            cluster.until(lambda: "md_data : active" in cluster.mdstat("node1"), "it starts")
         node.run(f"mdadm --stop {native}")
         if "d1" in plain:
             for words in ("--stop data", "--forget data", f"--adopt {NAMED}"):

@@ -41,6 +41,7 @@ from mdcluster.md.kernel.freezer import Freezer
 from mdcluster.md.kernel.gates import Gates
 from mdcluster.md.kernel.holds import SuspendedRanges
 from mdcluster.md.kernel.ioctl import MdDevice
+from mdcluster.md.kernel.link import NameLink
 from mdcluster.md.kernel.members import Roles
 from mdcluster.md.kernel.notes import Notes
 from mdcluster.md.kernel.read_only import set_faulty
@@ -111,6 +112,7 @@ class KernelArray:
             md, table, record, admission, ranges, freezer, reads, bitmap, bad
         )
         self.shape = Shape(md, table, record, admission, ranges, freezer, reads, bitmap, roles)
+        self.link = NameLink(md)
         self.settled = True  # else what an earlier process left running is not held, or copies
 
     # --- set up --------------------------------------------------------------------------------
@@ -224,7 +226,7 @@ class KernelArray:
                 self.md.name,
             )
         if self.md.shown_sectors:
-            self._link()
+            self.link.create()
         self._keep_open()
 
     def _take_bitmap(self) -> None:
@@ -272,28 +274,6 @@ class KernelArray:
         self.md.dir.write("sync_speed_min", SPEED_KIB)
         self.md.dir.write("sync_force_parallel", 1)
 
-    def _link(self) -> None:
-        """/dev/md/NAME, where mdadm's users look; udev may have made it.
-
-        One that leads to another array of this host is left to that: it may stand in its fstab.
-        """
-        link, device = self.md.dev / "md" / self.md.name, self.md.dev / self.md.dir.name
-        link.parent.mkdir(exist_ok=True)
-        if not link.exists():
-            link.unlink(missing_ok=True)
-            with suppress(FileExistsError):
-                link.symlink_to(f"../{self.md.dir.name}")
-        elif link.resolve() != device.resolve():
-            log.warning(
-                "array %s: %s is the local array %s on this host; use %s",
-                *(self.md.name, link, link.resolve(), device),
-            )
-
-    def _unlink(self) -> None:
-        link = self.md.dev / "md" / self.md.name
-        if link.is_symlink() and os.readlink(link) == f"../{self.md.dir.name}":
-            link.unlink(missing_ok=True)
-
     def set_read_only(self, on: bool, patience_s: float = PROBED_S) -> None:
         """md_set_readonly of drivers/md/md.c: refused while it is open, and ends what is frozen.
 
@@ -334,7 +314,7 @@ class KernelArray:
                 return True
             self._keep_open()
             raise
-        self._unlink()
+        self.link.remove()
         self.record.path.unlink(missing_ok=True)
         self._remove_gates()
         return clean
@@ -486,6 +466,8 @@ class KernelArray:
         self.md.shut = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.held_sectors = (0, self.md.geometry.array_sectors)
         self.settled = False
+        if self.md.shown_sectors:
+            self.link.create()
         self._keep_open()
 
     def settle(self) -> None:

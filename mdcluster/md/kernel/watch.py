@@ -101,6 +101,7 @@ class Watch:
                     self.look()
                 self._check_frozen()
                 self._check_rewritten()
+                self._array.link.claim_if_free()
                 signs.wait()
         finally:
             signs.close()

@@ -660,7 +660,7 @@ def taken_over(md, root, monkeypatch, notes=None):
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
         md.attribute(name, str(value))
     members = {str(number): ((7, number), device(number), "/dev/x") for number in (0, 1)}
-    found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root)
+    found = KernelArray(array(), read_only=False, notes_dir=root / "run", root=root, dev=root)
     found.inherit(notes or Notes(ARRAY, 64, False, members))
     assert not found.settled
     found.settle()

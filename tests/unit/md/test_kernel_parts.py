@@ -220,13 +220,13 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
     (named.root / "dev/md0").touch()
     link.symlink_to("../md_0")  # of an array that is gone
     found = named.array()
-    found._link()
+    found.link.create()
     assert os.readlink(link) == "../md0" and not caplog.records
     link.unlink()
     link.symlink_to("../md127")
     (named.root / "dev/md127").touch()
-    found._link()
-    found._unlink()
+    found.link.create()
+    found.link.remove()
     assert os.readlink(link) == "../md127" and "on this host; use" in caplog.text
 
 
@@ -464,3 +464,24 @@ def test_no_hold_is_moved_on_while_a_failure_is_pending(
     found.ranges.held_sectors = (16, 24)
     found.ranges.suspend()
     assert moved == ["suspend_hi", "suspend_lo"]
+
+
+def test_the_link_passes_to_the_cluster_when_the_hosts_own_array_stops(tmp_path):
+    ours = KernelArray(array(), read_only=False, notes_dir=tmp_path, root=tmp_path, dev=tmp_path)
+    link, own = tmp_path / "md" / ours.md.name, tmp_path / "md127"
+    for path in (own, tmp_path / ours.md.dir.name):
+        path.touch()
+    link.parent.mkdir()
+    link.symlink_to(own)
+    ours.link.create()
+    ours.link.claim_if_free()
+    assert link.resolve() == own
+
+    for removed in (own, link):  # the device goes first, then udev removes the link
+        removed.unlink()
+        ours.link.claim_if_free()
+        assert link.resolve().name == ours.md.dir.name
+
+    ours.link.remove()
+    ours.link.claim_if_free()
+    assert not link.is_symlink()
