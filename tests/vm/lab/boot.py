@@ -44,7 +44,7 @@ def boot_env(
     disk_names: Mapping[str, str],
     userland: str,
 ) -> str:
-    """Shell assignments; the values may contain anything. userland: bare, udev or systemd."""
+    """Shell assignments; the values may contain anything. userland: see `Lab`."""
     python = Path(sys.executable)
     hosts = ["127.0.0.1 localhost"]
     hosts += [f"{address_of(one)} node{one}" for one in range(1, nodes + 1)]

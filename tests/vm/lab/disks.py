@@ -9,7 +9,7 @@ from tests.vm.lab.errors import LabError
 from tests.vm.lab.kernels import TOOLS_PATH
 
 MIB = 1 << 20
-PERSIST_MIB = 64
+PERSIST_MIB = 256
 
 
 @dataclass(frozen=True, slots=True)

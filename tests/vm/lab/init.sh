@@ -19,9 +19,26 @@ for word in $(cat /proc/cmdline); do
     case $word in lab.dir=*) lab_dir=${word#lab.dir=} ;; esac
 done
 mount -t 9p -o "ro,trans=virtio,version=9p2000.L,msize=524288,cache=loose" host /host
-mount -t tmpfs -o size=75% rw /rw
-mkdir /rw/upper /rw/work
+# shellcheck source=/dev/null  # made by boot.py
+. "/host$lab_dir/boot.env"
+
+if [ "$lab_userland" = installed ]; then
+    own=$(grep -lx lab-persist /sys/block/vd*/serial | cut -d/ -f4)
+    mount -t ext4 "/dev/$own" /rw
+else
+    mount -t tmpfs -o size=75% rw /rw
+fi
+mkdir -p /rw/upper /rw/work
 mount -t overlay -o lowerdir=/host,upperdir=/rw/upper,workdir=/rw/work overlay /new
+if [ "$lab_userland" = installed ] && [ ! -e /rw/booted ]; then
+    # A new machine, without the services that happen to be enabled on the host.
+    cd /new/etc
+    rm -rf systemd/system/multi-user.target.wants systemd/system/timers.target.wants rc?.d/*
+    rm -f ../usr/sbin/policy-rc.d ../var/lib/dbus/machine-id
+    tr -d - </proc/sys/kernel/random/uuid >machine-id
+    cd /
+    touch /rw/booted
+fi
 
 for dir in dev proc sys; do mount -o move "/$dir" "/new/$dir"; done
 rm -r /dev
@@ -35,9 +52,6 @@ ln -sf /proc/self/fd /new/dev/fd
 mkdir /new/run/lab/bin
 cp /bin/busybox /new/run/lab/bin/busybox
 chroot /new /run/lab/bin/busybox --install -s /run/lab/bin
-
-# shellcheck source=/dev/null  # made by boot.py
-. "/host$lab_dir/boot.env"
 
 # What these fresh file systems now hide, although the guest needs it, is put back.
 for path in $lab_paths; do
@@ -65,7 +79,7 @@ persist() { # KERNEL_NAME: what survives power cuts
         ln -sf "/persist/etc/$name" "/new/etc/$name"
     done
 }
-shared() { # KERNEL_NAME DISK: main.sh puts below a name that a test can make fail
+shared() { # KERNEL_NAME DISK: disks.sh puts below a name that a test can make fail
     ln -s "/dev/$1" "/new/dev/disk/lab/$2"
     name=$2
     for pair in $lab_disks; do [ "${pair%%:*}" != "$2" ] || name=${pair#*:}; done
@@ -82,7 +96,7 @@ done
 
 cat >/new/run/lab/first.sh <<'END'
 case $lab_userland in
-systemd)
+systemd | installed)
     export -p >/run/lab/environment # systemd gives its services none of it
     rm -f /.dockerenv /run/.containerenv # or it takes the guest for a container
     exec /lib/systemd/systemd --unit=lab.target
@@ -95,6 +109,7 @@ udev)
     ;;
 bare) export DM_DISABLE_UDEV=1 ;;
 esac
+. /run/lab/disks.sh
 . /run/lab/main.sh
 END
 mkdir -p /new/run/systemd/system
@@ -104,16 +119,22 @@ Requires=basic.target lab.service
 After=basic.target
 AllowIsolate=yes
 END
+[ "$lab_userland" != installed ] || echo Wants=multi-user.target >>/new/run/systemd/system/lab.target
 cat >/new/run/systemd/system/lab.service <<'END'
+[Unit]
+Before=network-online.target
 [Service]
+ExecStartPre=/run/lab/bin/busybox sh -c ". /run/lab/environment; . /run/lab/disks.sh"
 ExecStart=/run/lab/bin/busybox sh -c ". /run/lab/environment; . /run/lab/main.sh"
 KillMode=process
 END
-cat >/new/run/lab/main.sh <<'END'
-cd "$lab_checkout"
+cat >/new/run/lab/disks.sh <<'END'
 for table in /run/lab/disks/*; do
     [ ! -e "$table" ] || dmsetup create "${table##*/}" <"$table"
 done
+END
+cat >/new/run/lab/main.sh <<'END'
+cd "$lab_checkout"
 (
     exec </dev/hvc0 >/dev/hvc0 2>&1
     export PS1="$LAB_GUEST:\w# "

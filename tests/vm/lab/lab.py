@@ -34,6 +34,8 @@ class Lab:
     for it: the disks it sees, in its own order; "d1:other" is disk d1 under another name.
     With udev, systemd's udevd runs with Debian's rules, so what it does to disks is done; with
     systemd, that is the guest's first process, and starts udevd itself.
+    An installed guest also has systemd. It keeps its root file system over reboots, and starts
+    the services that were enabled in it.
     kernel: a series, or several that the guests boot in turn: "6.12+7".
     """
 
@@ -49,6 +51,7 @@ class Lab:
         append: str = "",
         udev: bool = False,
         systemd: bool = False,
+        installed: bool = False,
     ) -> None:
         if not 1 <= nodes <= NODES_MAX:
             raise LabError(f"1 to {NODES_MAX} guests, not {nodes}")
@@ -59,6 +62,8 @@ class Lab:
         self._attach = dict(attach or {})
         self._size = (memory_mib, cpus, append)
         self._userland = "systemd" if systemd else "udev" if udev else "bare"
+        if installed:
+            self._userland = "installed"
         self._by_name: dict[str, Guest] = {}
         self._folder = LabFolder()
         self.network = Network(self.folder)
