@@ -629,7 +629,7 @@ class MdArray:
         """`active`, which alone md takes then; it remembers where these members are not read."""
         refused = {leg.device for leg in self.legs if leg.blocked}
         self.may_go |= set(failed) if self.jammed else set()
-        refused -= self._failed_on_every_copy()
+        refused -= {*self.last_copies(), *self._failed_on_every_copy()}  # as kernel/blocked.py
         if not self.jammed or self.in_flight or refused - self.may_go:
             return
         if not all(map(self._complete, self.held)):

@@ -360,6 +360,9 @@ class Run:
                 waits.append(f"{uuid} holds writes of a failure on {host.name}")
             elif host.md.hold_all or array.hold != (0, 0):
                 waits.append(f"{uuid} is held on {host.name}")
+            applied = host.core.replica.states.get(uuid)
+            late = array is not None and applied and applied.unreadable != state.unreadable
+            waits += [f"{host.name} has not applied the unreadable sectors"] * bool(late)
         return waits
 
     # --- faults, administrators ----------------------------------------------------------

@@ -286,3 +286,14 @@ def test_violation_returns_only_without_its_fix(name):
         seed = next((s for s in seeds if bug.shows in run_seed(s, node_core, bug.mix())[1]), None)
     assert seed is not None
     assert run_seed(seed, node_core, bug.mix())[1] == ""
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        160002465,  # a repair ends just before the last checks
+        160002734,  # a raid10's last copy refuses a write that its mirror took, in a range move
+    ],
+)
+def test_seed_settles(seed):
+    assert run_seed(seed, node_core, None)[1] == ""
