@@ -85,10 +85,11 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
 
 def test_a_member_without_a_path_is_not_read(lab):
     """multipath's own rule takes only a SCSI disk for a usable path."""
+    lab.reset()
     node, cluster = lab["node1"], VmCluster(lab, "")
     node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
     cluster.start_all()
-    cluster.create("box", "d1", "d2", options="--assume-clean --force")
+    cluster.create("data", "d1", "d2", options="--assume-clean")
     assert cluster.stop("node1") == 0
     settle = "udevadm settle --timeout=20"
     node.run(f"modprobe scsi_debug dev_size_mb=8; modprobe -a sd_mod dm-round-robin; {settle}")
