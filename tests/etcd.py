@@ -3,6 +3,7 @@
 import os
 import subprocess
 import time
+from contextlib import ExitStack, contextmanager
 
 from tests.cluster.harness import LIMIT_S, free_ports
 
@@ -43,7 +44,10 @@ class Etcd:
         self.kill()
 
     def start(self):
-        log = self.base / "log"
+        self._spawn()
+        self._wait_ready()
+
+    def _spawn(self):
         options = [
             f"--data-dir={self.data}",
             f"--listen-client-urls={self.url}",
@@ -52,10 +56,12 @@ class Etcd:
             "--heartbeat-interval=20",
             "--election-timeout=100",
         ]
-        with log.open("w") as out:
+        with (self.base / "log").open("w") as out:
             command = ["etcd", *options, *self._identity, *self._server]
             self.process = subprocess.Popen(command, stdout=out, stderr=out, env=_environment())
-        end_s = time.monotonic() + LIMIT_S
+
+    def _wait_ready(self):
+        log, end_s = self.base / "log", time.monotonic() + LIMIT_S
         while "ready to serve client requests" not in log.read_text():
             if self.process.poll() is not None or time.monotonic() > end_s:
                 self.kill()
@@ -81,6 +87,21 @@ class Etcd:
             "snapshot", "restore", backup, f"--data-dir={self.data}", *self._identity, *options
         )
         self.start()
+
+
+@contextmanager
+def three_members(base):
+    options = ["--bcrypt-cost=4", "--election-timeout=1500"]  # no election on a busy machine
+    members = [Etcd(base / f"etcd{n}", options=[f"--name=e{n}", *options]) for n in range(3)]
+    peers = ",".join(f"e{n}={member._peer}" for n, member in enumerate(members))
+    with ExitStack() as running:
+        for member in members:
+            member._identity[0] = f"--initial-cluster={peers}"
+            member._spawn()
+            running.callback(member.kill)
+        for member in members:
+            member._wait_ready()
+        yield members
 
 
 def _environment():

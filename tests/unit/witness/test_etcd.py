@@ -3,6 +3,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from tenacity import retry, stop_after_delay, wait_fixed
 
 from mdcluster.config.errors import SettingsError
 from mdcluster.config.quorum import Quorum
@@ -12,8 +13,8 @@ from mdcluster.witness.backends import quorum_warnings
 from mdcluster.witness.etcd import EtcdWitness
 from mdcluster.witness.etcd_gateway import Gateway
 from mdcluster.witness.port import WitnessClient, WitnessError
-from tests.cluster.harness import free_ports
-from tests.etcd import Etcd
+from tests.cluster.harness import LIMIT_S, free_ports
+from tests.etcd import Etcd, three_members
 from tests.unit.witness.kit import check_port, read, snapshot, terms, write
 
 
@@ -142,6 +143,38 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
         gateway._token = "expired.1"
         gateway.post("kv/range", request)  # at once, and at the same endpoint
         assert len(logins) == 2
+
+
+def test_a_change_of_etcds_leader_needs_no_login(tmp_path, monkeypatch):
+    (tmp_path / "password").write_text("r")
+    log_in = Gateway._log_in
+
+    @retry(stop=stop_after_delay(LIMIT_S), wait=wait_fixed(0.05), reraise=True)
+    def insist(call, *args):
+        return call(*args)
+
+    def leader(members):
+        (found,) = (
+            m
+            for m in members
+            if Gateway(Quorum(etcd=(m.url,))).metrics("etcd_server_is_leader") == [1]
+        )
+        return found
+
+    with three_members(tmp_path) as members:
+        for line in ("user add root:r", "user grant-role root root", "auth enable"):
+            members[0].ctl(*line.split())
+        first = insist(leader, members)
+        urls = (first.url, *(member.url for member in members if member is not first))
+        gateway = Gateway(
+            Quorum(etcd=urls, etcd_user="root", etcd_password_file=tmp_path / "password")
+        )
+        insist(gateway.post, "kv/put", {"key": "aw==", "value": "dg=="})
+        logins = []
+        monkeypatch.setattr(Gateway, "_log_in", lambda self: logins.append(log_in(self)))
+        first.kill()
+        assert insist(gateway.post, "kv/range", {"key": "aw=="})["kvs"][0]["value"] == "dg=="
+        assert not logins
 
 
 def test_a_login_gets_the_time_that_it_has_needed(tmp_path, monkeypatch):
