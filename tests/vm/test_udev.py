@@ -84,22 +84,21 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
 
 
 def test_a_member_without_a_path_is_not_read(lab):
-    """multipath's own rule takes only a SCSI disk for a usable path."""
     lab.reset()
     node, cluster = lab["node1"], VmCluster(lab, "")
     node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
     cluster.start_all()
     cluster.create("data", "d1", "d2", options="--assume-clean")
     assert cluster.stop("node1") == 0
-    settle = "udevadm settle --timeout=20"
-    node.run(f"modprobe scsi_debug dev_size_mb=8; modprobe -a sd_mod dm-round-robin; {settle}")
-    node.run(f"dd if={node.disks['d1'].path} of=/dev/sda bs=1M count=8 oflag=direct; {settle}")
-    table = "0 16384 multipath 1 queue_if_no_path 0 1 1 round-robin 0 1 1 /dev/sda 1"
-    node.run(f"dmsetup create box --uuid mpath-box --table '{table}'; {settle}")
+    # multipath's rule asks `multipath -U` whether a new map is usable, and that rejects this one.
+    node.run("mount --bind /bin/true /sbin/multipath")
+    path, settle = node.disks["d1"].path, "udevadm settle --timeout=20"
+    table = f"0 131072 multipath 3 queue_if_no_path queue_mode bio 0 1 1 round-robin 0 1 1 {path} 1"
+    node.run(f"dmsetup create box --uuid mpath-box --table '{table}' && {settle}")
     assert "MDCLUSTER_MEMBER=1" in node.run("udevadm info /dev/mapper/box").out
 
-    node.run(f"dmsetup message box 0 fail_path /dev/sda; {settle}")
+    node.run(f"dmsetup message box 0 fail_path {path} && {settle}")
 
     properties = node.run("udevadm info /dev/mapper/box").out
     assert "DM_NOSCAN=1" in properties and "MDCLUSTER_MEMBER=1" in properties
-    node.run("dmsetup remove --retry box; rmmod scsi_debug")
+    node.run("dmsetup remove --retry box && umount /sbin/multipath")
