@@ -14,6 +14,7 @@ import pytest
 
 from tests.vm import smoke
 from tests.vm.cluster.harness import VmCluster
+from tests.vm.cluster.installed import Hosts
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
 from tests.vm.lab.kernels import SERIES, TOOLS_PATH
@@ -166,3 +167,14 @@ def proof(lab: Lab, proofs: Proof, request: pytest.FixtureRequest, round_: int) 
     proofs.rng = random.Random(f"{SEED} {request.node.name}")
     proofs.ready()
     return proofs
+
+
+@pytest.fixture
+def hosts(lab: Lab) -> Iterator[Hosts]:
+    """New hosts with a running cluster; LAB comes from `installed.lab_with`."""
+    if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
+        lab.reset()
+    made = Hosts(lab)
+    made.install()
+    yield made
+    print(made.logs())

@@ -1,0 +1,151 @@
+"""Two installed hosts with a quorum disk and a fence agent, on the shipped units and timings."""
+
+import itertools
+
+from mdcluster.control.verbs import Verb
+from mdcluster.witness.initialize import initialize
+from tests.cluster.images import assert_identical
+from tests.vm.cluster.harness import FENCE_AGENT, VmCluster
+from tests.vm.cluster.recipes import LIMIT_S, shell
+from tests.vm.lab import Disk, LabError
+from tests.vm.lab.boot import CHECKOUT
+
+INSTALL = f"""
+python -m mdcluster.hostfiles install >/dev/null
+ln -s /usr/local/share/mdcluster /usr/share/
+ln -s {FENCE_AGENT} /usr/sbin/
+cd /etc/systemd/system; mkdir mdclusterd.service.d
+printf '[Service]\\nBindReadOnlyPaths={CHECKOUT}\\n' >mdclusterd.service.d/lab.conf
+sed -i --follow-symlinks /settle_ms/d /etc/mdcluster.toml
+udevadm control --reload
+systemctl enable --now mdclusterd
+"""
+WRITE_FILES = """
+set -e; cd $0
+for n in $(seq 2000); do seq $n $((n + 999)) >$1-$n; sync $1-$n .; echo $n; sleep 0.3; done
+"""
+
+
+def lab_with(size_mib, count=2):
+    disks = (Disk(f"d{n}", size_mib) for n in range(1, count + 1))
+    return {
+        "nodes": 2,
+        "disks": (*disks, Disk("quorum", 256)),
+        "memory_mib": 1024,
+        "installed": True,
+    }
+
+
+class Hosts(VmCluster):
+    """systemd runs the daemons."""
+
+    def __init__(self, lab):
+        super().__init__(
+            lab, '[quorum]\ndisk = "/dev/mapper/quorum"\n', driver='members = ["/dev/mapper/d?"]\n'
+        )
+        self.daemons = dict.fromkeys(guest.name for guest in lab.guests)
+
+    def install(self):
+        initialize(str(self.image("quorum")))
+        for guest in self.lab.guests:
+            self.configure(guest, timing={"device_timeout_ms": 30_000})
+        self.each(INSTALL)
+        self.until_all_vote()
+
+    def each(self, command):
+        return self.lab.each(lambda guest: shell(guest, command))
+
+    def other(self, guest):
+        return next(one for one in self.lab.guests if one is not guest)
+
+    def logs(self, lines_max=40):
+        found = []
+        for guest in self.lab.guests:
+            try:
+                found.append(guest.run(f"journalctl -n {lines_max} --no-pager", check=False).out)
+            except LabError as error:
+                found.append(str(error))
+        return "\n".join(found)
+
+    def until_all_vote(self):
+        self.until(lambda: all(self.status(n).quorum.alive == 3 for n in self.daemons), "3 votes")
+
+    def wait_for(self, guest, test):
+        shell(guest, f"until {{ {test}; }} >/dev/null 2>&1; do sleep 2; done")
+
+    def make_writer(self, guest):
+        if self.writer() != guest.name:
+            shell(guest, f"mdcadm --transfer {guest.name}")
+        assert self.writer() == guest.name
+
+    def lose_member(self, array, *loads):
+        """d2 breaks under these loads, which must go on. It stays faulty."""
+        for load in loads:
+            load.progress()
+        self.lab.each(lambda guest: guest.disks["d2"].fail())
+        self.until(lambda: "faulty" in [m.state for m in self.detail(array).members], "d2 fails")
+        for load in loads:
+            load.progress()
+        self.lab.each(lambda guest: guest.disks["d2"].heal())
+
+    def cut_writer(self, *loads):
+        """Returns the survivor."""
+        writer = self.lab[self.writer()]
+        self.each("sync -f /")
+        for load in loads:
+            load.progress()
+        writer.power_cut()
+        return self.other(writer)
+
+    def switch_on(self):
+        """Unless another stack's fencing has already done so."""
+        self.lab.start()
+        self.until_all_vote()
+
+    def repair(self, array):
+        self.change(Verb.READD, "d2", array)
+        self.until_in_sync(array)
+        assert self.members(array) == {"d1": "in_sync", "d2": "in_sync"}
+
+    def shut_down(self):
+        """All hosts at once. Nobody may be fenced, and the mirrors must be equal."""
+        self.lab.fence.mend()
+        self.each("systemd-run sh -c 'sleep 1; systemctl poweroff'")
+        self.lab.each(lambda guest: guest.wait_dead(LIMIT_S))
+        assert not self.fenced()
+        assert_identical(map(self.image, ("d1", "d2")))
+
+    def fenced(self):
+        return {one.target for one in self.lab.fence.asked if one.action in ("off", "reboot")}
+
+
+class Files:
+    """A guest writes numbered files into a directory, and reports each one after its fsync."""
+
+    _serial = itertools.count()
+
+    def __init__(self, hosts, guest, directory="/srv/data"):
+        self._hosts, self._directory = hosts, directory
+        self._name = f"files{next(self._serial)}"
+        self._process = guest.spawn(self._name, ["sh", "-c", WRITE_FILES, directory, self._name])
+        self.acknowledged = 0
+
+    def progress(self):
+        before = self._process.output().count("\n")
+
+        def grown():
+            assert self._process.poll() is None, self._process.tail()
+            self.acknowledged = self._process.output().count("\n")
+            return self.acknowledged >= before + 3
+
+        self._hosts.until(grown, "more files are written", LIMIT_S)
+
+    def stop(self):
+        self.progress()
+        self._process.kill()
+
+    def verify(self, guest):
+        numbers = range(1, self.acknowledged + 1)
+        names = " ".join(f"{self._name}-{n}" for n in numbers)
+        found = guest.run(f"cd {self._directory} && cat {names}", timeout_s=LIMIT_S).out
+        assert found.split() == [str(n + i) for n in numbers for i in range(1000)]

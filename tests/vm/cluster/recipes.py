@@ -1,0 +1,57 @@
+"""Runs the recipes of the manual in two guests, as they are printed."""
+
+import re
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.vm.lab.boot import CHECKOUT
+
+LIMIT_S = 400
+IN_THE_LAB = {
+    "alpha": "node1",
+    "beta": "node2",
+    "10.0.0.": "10.77.0.",
+    "mpatha": "d1",
+    "mpathb": "d2",
+    "apt install": "dpkg-query -W",  # guests have the host's packages
+    "fence_apc ip=pdu username=admin password=secret": "fence_lab",
+    "qemu+ssh": "qemu+tcp",
+}
+"""All that differs from the manual."""
+_DIFFERS = "|".join(map(re.escape, IN_THE_LAB))
+
+
+def blocks(page, heading):
+    """(language, text for the lab) of each code block from this heading to the next."""
+    text = (CHECKOUT / "docs" / page).read_text()
+    found, inside = [], False
+    for block in re.finditer(r"^#+ ([^\n]*)|^```(\w+)\n(.*?)^```", text, re.M | re.S):
+        if block[1]:
+            inside = block[1] == heading
+        elif inside:
+            found.append((block[2], re.sub(_DIFFERS, lambda word: IN_THE_LAB[word[0]], block[3])))
+    assert found, f"{page} has no recipe under {heading}"
+    return found
+
+
+def follow(lab, page, heading):
+    """Returns what the commands have printed."""
+    printed = []
+    for language, text in blocks(page, heading):
+        if language == "text":
+            path = text.split()[1]
+            for guest in lab.guests:
+                guest.write_text(path, text)
+            continue
+        for line in text.replace("\\\n", "").splitlines():
+            prompt, command = line.split("# ", 1)
+            guests = lab.guests if prompt == "all" else [lab[prompt]]
+            with ThreadPoolExecutor() as pool:
+                printed += pool.map(shell, guests, [command] * len(guests))
+    return "".join(printed)
+
+
+def shell(guest, command, code=0):
+    done = guest.run(["bash", "-ec", command], timeout_s=LIMIT_S, check=False, cwd="/")
+    print(f"{guest.name} {done.took_s:.0f} s: {command}\n{done.out[-600:]}{done.err[-600:]}")
+    assert done.rc == code, f"{guest.name}: {command}: exit code {done.rc}\n{done.out}{done.err}"
+    return done.out + done.err

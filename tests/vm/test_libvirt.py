@@ -1,0 +1,102 @@
+"""The recipes of docs/LIBVIRT.md, with a nested guest that has no operating system."""
+
+import struct
+
+import pytest
+
+from tests.vm.cluster.installed import lab_with
+from tests.vm.cluster.recipes import follow, shell
+
+LAB = lab_with(48)
+DOMAIN = """<domain type='qemu'>
+<name>vm1</name><memory unit='MiB'>16</memory><os><type machine='pc'>hvm</type></os>
+<devices><controller type='usb' model='none'/><memballoon model='none'/></devices>
+</domain>"""
+NO_SSH = """
+printf 'auth_tcp = "none"\\nhost_uuid_source = "machine-id"\\n' >>/etc/libvirt/libvirtd.conf
+systemctl stop 'libvirtd*'; systemctl enable --now libvirtd-tcp.socket libvirtd.socket
+"""
+MBR = struct.pack("<446x4xB3xII48xH3584x", 0x8E, 2048, 32768, 0xAA55)  # a partition of 16 MiB
+GUEST_INSTALLS_LVM = """
+partx -u /dev/md/vm1; udevadm settle
+vgcreate -q guest /dev/md_vm1p1; lvcreate -q -n root -L 8M guest; vgchange -an guest
+"""
+REACTIVATE = "udevadm settle; mdcadm --deactivate /dev/md/vm1; mdcadm --activate /dev/md/vm1"
+RULE = "/etc/udev/rules.d/63-mdcluster-guests.rules"
+DISK = "-d /machine/peripheral/virtio-disk0/virtio-backend"
+pytestmark = pytest.mark.kernel("6.12")
+
+
+def guest_io(host, verb, number):
+    """The nested guest's QEMU writes or checks a MiB of its own for each number."""
+    request = f"{verb} -P {number} {20 + number}M 1M"
+    for command in (request, "flush"):
+        shell(host, f"""virsh qemu-monitor-command --hmp vm1 'qemu-io {DISK} "{command}"'""")
+
+
+def assert_written(host, count):
+    for number in range(1, count + 1):
+        found = host.read_direct("/dev/md/vm1", (20 + number) << 20, 1 << 20)
+        assert found == bytes([number]) * (1 << 20)
+
+
+def until_only_on(hosts, host):
+    hosts.until(lambda: hosts.detail("vm1").running == (host.name,), f"{host.name} has vm1")
+    assert "running" in shell(host, "virsh domstate vm1")
+
+
+def check_the_udev_rule(hosts, host):
+    shell(host, "mdcadm --activate /dev/md/vm1")
+    host.write_direct("/dev/md/vm1", 0, MBR)
+    shell(host, GUEST_INSTALLS_LVM)
+    shell(host, f"mv {RULE} /root; udevadm control --reload; {REACTIVATE}")
+    hosts.wait_for(host, "test -e /dev/guest/root")
+    shell(host, "mdcadm --deactivate /dev/md/vm1", 1)
+    shell(host, f"vgchange -an guest; mv /root/*.rules {RULE}; udevadm control --reload")
+    shell(host, f"{REACTIVATE}; udevadm settle; sleep 5; test -e /dev/md_vm1p1 -a ! -e /dev/guest")
+    shell(host, "mdcadm --deactivate /dev/md/vm1; virsh start vm1")
+
+
+def test_recipe(lab, hosts):
+    node1, node2 = lab.guests
+    hosts.each(NO_SSH)
+    follow(lab, "LIBVIRT.md", "Set up")
+    node1.write_text("/root/vm1.xml", DOMAIN)
+    shell(node1, "virsh define /root/vm1.xml")
+    follow(lab, "LIBVIRT.md", "Add a disk")
+    hosts.until_in_sync("vm1")
+    shell(node1, "virsh destroy vm1")
+    check_the_udev_rule(hosts, node1)
+    guest_io(node1, "write", 1)
+
+    follow(lab, "LIBVIRT.md", "Migrate")
+    until_only_on(hosts, node2)
+    guest_io(node2, "write", 2)
+    assert "active on node2" in shell(node1, "virsh start vm1", 1)
+
+    # The target prepares, but the source finds nobody at that port.
+    nowhere = "--migrateuri tcp://127.0.0.1:49152"
+    shell(node2, f"virsh migrate --live vm1 qemu+tcp://node1/system {nowhere}", 1)
+    until_only_on(hosts, node2)
+
+    shell(node2, "systemctl restart libvirtd")
+    until_only_on(hosts, node2)
+    guest_io(node2, "write", 3)
+
+    hosts.make_writer(node2)
+    hosts.lab.each(lambda guest: guest.disks["d2"].fail())
+    guest_io(node2, "write", 4)
+    hosts.lab.each(lambda guest: guest.disks["d2"].heal())
+    hosts.cut_writer()
+    shell(node1, "virsh start vm1; virsh autostart vm1; sync -f /")
+    assert hosts.fenced() == {"node2"}
+    guest_io(node1, "write", 5)
+
+    node1.power_cut()
+    hosts.switch_on()
+    hosts.wait_for(node1, "virsh domstate vm1 | grep running")
+    assert_written(node1, 5)
+    hosts.repair("vm1")
+    shell(node1, "virsh destroy vm1")
+    assert hosts.detail("vm1").running == ()
+    hosts.shut_down()
