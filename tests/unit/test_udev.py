@@ -32,7 +32,7 @@ def asked(rule: str, **names: str) -> str:
 def kept_away(path: str) -> bool:
     """Whether a rule finds that this member is the cluster's."""
     results = []
-    for rule in rules_with("MDCLUSTER_MEMBER"):
+    for rule in rules_with('ENV{MDCLUSTER_MEMBER}="1"'):
         wanted = re.search(r'RESULT=="([^"]*)"', rule)
         assert wanted is not None
         results.append(fnmatch.fnmatchcase(asked(rule, dollar_devnode=path), wanted[1]))
