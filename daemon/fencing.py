@@ -12,13 +12,16 @@ from mdcluster.core.events import Event, FenceStarted, Preempted
 from mdcluster.core.model import Claim
 from mdcluster.core.node import Node
 from mdcluster.core.reservations import to_preempt, to_refresh, to_reserve, users_of
+from mdcluster.daemon.timings import with_live_timing
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.build import providers
 from mdcluster.fence.chain import FenceChain
 from mdcluster.fence.hosts import host_answers
+from mdcluster.fence.metadata import Metadata
 from mdcluster.fence.provider import Observer
 from mdcluster.fence.registrations import Registrations, listed_devices
 from mdcluster.fence.reservation import ReservationFence
+from mdcluster.fence.stall import longest_stall_ms
 from mdcluster.md.driver import MdDriver
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import identity_of
@@ -39,6 +42,53 @@ class _Observer(Observer):
         observe.tell("fence_run", {"node": name, **facts})
 
 
+class ReloadableChain(FenceChain):
+    """The providers of the current `[fence]`, with the task that monitors the agent."""
+
+    def __init__(
+        self,
+        node: Node,
+        observer: Observer,
+        reservation: ReservationFence | None,
+        registrations: Registrations | None,
+    ) -> None:
+        super().__init__(())
+        self._node = node
+        self._observer = observer
+        self._reservation = reservation
+        self._registrations = registrations
+        self._settings: Settings | None = None
+        self._agent: AgentFence | None = None
+        self._monitor: asyncio.Task[None] | None = None
+
+    def configure(self, settings: Settings) -> None:
+        before, fence = self._settings.fence if self._settings else None, settings.fence
+        self._settings = settings = with_live_timing(settings, self._node)
+        if self._reservation and self._registrations:
+            self._reservation.abort = fence.preempt_abort
+            self._registrations.patterns = fence.reservations
+        if before is not None and (before.agent, before.order) == (fence.agent, fence.order):
+            return
+        self.close()
+        chain = providers(settings, self._observer, self._reservation)
+        old, self._agent = self._agent, next((p for p in chain if isinstance(p, AgentFence)), None)
+        if self._agent is not None:
+            if old is not None:
+                self._agent.inherit(old)
+            node = self._node
+            monitor = self._agent.monitor(partial(_connected, node), lambda: node.ledger.term)
+            self._monitor = asyncio.create_task(monitor)
+        self.use(chain)
+
+    def stall_ms(self) -> int | None:
+        """By when a dead node is fenced; None without fencing."""
+        return longest_stall_ms(self._settings, Metadata()) if self._settings else None
+
+    def close(self) -> None:
+        if self._monitor is not None:
+            self._monitor.cancel()
+
+
 async def start_fencing(
     owned: AsyncExitStack,
     settings: Settings,
@@ -47,12 +97,17 @@ async def start_fencing(
     registry: Registry,
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
-) -> tuple[FenceChain, Reserving | None]:
+) -> tuple[ReloadableChain, Reserving | None]:
     """Before the mesh starts. Background tasks end with `owned`."""
     observer = _Observer(feed)
     reserving = reservation = None
+    registrations: Registrations | None = None
     if settings.fence.reservations:
-        in_use = partial(_paths_in_use, driver, settings.fence.reservations)
+
+        def in_use() -> list[str]:
+            assert registrations is not None
+            return _paths_in_use(driver, registrations.patterns)
+
         registrations = Registrations(
             node.me,
             settings.fence.reservations,
@@ -84,11 +139,10 @@ async def start_fencing(
         )
         owned.callback(asyncio.create_task(keeping).cancel)
         owned.callback(asyncio.create_task(_report_lockout(node, reserving, feed)).cancel)
-    chain = providers(settings, observer, reservation)
-    for agent in (provider for provider in chain if isinstance(provider, AgentFence)):
-        monitor = agent.monitor(partial(_connected, node), lambda: node.ledger.term)
-        owned.callback(asyncio.create_task(monitor).cancel)
-    return FenceChain(chain), reserving
+    chain = ReloadableChain(node, observer, reservation, registrations)
+    chain.configure(settings)
+    owned.callback(chain.close)
+    return chain, reserving
 
 
 async def _report_lockout(node: Node, reserving: Reserving, feed: Callable[[Event], None]) -> None:
@@ -104,7 +158,7 @@ def _connected(node: Node) -> set[str]:
     return {node.env.name_of(peer) for peer in node.membership.up - node.membership.suspects}
 
 
-def _paths_in_use(driver: MdDriver, patterns: tuple[str, ...]) -> list[str]:
+def _paths_in_use(driver: MdDriver, patterns: Iterable[str]) -> list[str]:
     found, in_use = [], set(driver.in_use.values())
     for path in listed_devices(patterns).values():
         with suppress(MembersError):  # just removed

@@ -7,6 +7,7 @@ from typing import Final
 
 from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.config.settings import PARTITIONS, Settings
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.fence import checks
 from mdcluster.fence.build import absent
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
@@ -23,13 +24,33 @@ UNORDERED_FLUSH_SINCE: Final = (6, 12)
 
 
 def doubts(settings: Settings, settings_file: Path | None = None) -> Iterator[str]:
-    yield from absent(settings)
-    yield from _fast_clock(settings.timing.drift_ppm)
-    yield from _fencing(settings, settings_file)
+    return (finding.text for finding in findings(settings, settings_file))
+
+
+def findings(
+    settings: Settings, settings_file: Path | None, *, assume_stacks: bool = True
+) -> Iterator[Finding]:
+    fence, metadata = settings.fence, checks.metadata_of(settings.fence.agent)
+    yield from errors(Topic.FENCING, *absent(settings))
+    yield from errors(Topic.CLOCKS, *_fast_clock(settings.timing.drift_ppm))
+    if fence.agent is not None:
+        yield from errors(
+            Topic.FENCING, *checks.agent_warnings(fence.agent, metadata, settings_file)
+        )
+    stall_ms = longest_stall_ms(settings, metadata)
+    stalls = stall_warnings(stall_ms, fence.stall_limit_ms, ROOT, assume_stacks=assume_stacks)
+    yield from warnings(Topic.TIMEOUTS, *stalls)
+    yield from errors(Topic.TIMEOUTS, *checks.timeout_warnings(settings, _likely_members(settings)))
+    unfenced = checks.reservation_warnings(fence.reservations, _known_members(settings))
+    yield from errors(Topic.FENCING, *unfenced)
     if settings.driver.kind == "kernel":
-        yield from _error_gates(settings)
-    yield from _volatile_caches(settings)
-    if settings.driver.kind == "kernel" and kernel_version() not in TESTED_KERNELS:
+        yield from errors(Topic.HOST, *_error_gates(settings))
+        yield from warnings(Topic.CACHES, *_volatile_caches(settings))
+        yield from warnings(Topic.VERSIONS, *_untested_kernel())
+
+
+def _untested_kernel() -> Iterator[str]:
+    if kernel_version() not in TESTED_KERNELS:
         running, *tested = (f"{a}.{b}" for a, b in (kernel_version(), *TESTED_KERNELS))
         yield (
             f"Linux {running} is an untested kernel (tested: {', '.join(tested)}): run "
@@ -54,16 +75,6 @@ def _error_gates(settings: Settings) -> Iterator[str]:
         )
 
 
-def _fencing(settings: Settings, settings_file: Path | None) -> Iterator[str]:
-    fence = settings.fence
-    metadata = checks.metadata_of(fence.agent)
-    if fence.agent is not None:
-        yield from checks.agent_warnings(fence.agent, metadata, settings_file)
-    yield from stall_warnings(longest_stall_ms(settings, metadata), fence.stall_limit_ms, ROOT)
-    yield from checks.timeout_warnings(settings, _likely_members(settings))
-    yield from checks.reservation_warnings(fence.reservations, _known_members(settings))
-
-
 def _known_members(settings: Settings) -> list[str]:
     return list(candidates((), load_places(settings.paths.state_dir / PLACES).values()))
 
@@ -76,7 +87,7 @@ def _likely_members(settings: Settings) -> list[str]:
 
 def _volatile_caches(settings: Settings) -> Iterator[str]:
     """md_flush_request lets a write go without waiting for the flush that must precede it."""
-    if settings.driver.kind != "kernel" or kernel_version() < UNORDERED_FLUSH_SINCE:
+    if kernel_version() < UNORDERED_FLUSH_SINCE:
         return
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
         yield (

@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import json
 import logging
 import signal
 import sys
@@ -19,24 +20,22 @@ from mdcluster.config.clusterips import (
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
-from mdcluster.control.access import group_warnings
-from mdcluster.core.timing import proof
+from mdcluster.control import checkup
+from mdcluster.control.checkup import Topic
+from mdcluster.control.shape import plain
 from mdcluster.daemon.errors import exit_code
-from mdcluster.daemon.host import ROOT, doubts
-from mdcluster.daemon.keys import plain_text_warnings, print_key
+from mdcluster.daemon.findings import configuration_findings, witness_findings
+from mdcluster.daemon.keys import print_key
 from mdcluster.daemon.resources import take_resources
 from mdcluster.daemon.sdnotify import SystemdNotifier
-from mdcluster.daemon.sites import site_warnings
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.build import check_names, described
-from mdcluster.fence.corosync import corosync_warnings
 from mdcluster.fence.watchdog import WatchdogError, watchdog_of
 from mdcluster.mesh.errors import MeshError
 from mdcluster.mesh.resolve import own_address, resolve
 from mdcluster.mesh.tcp import absent_of
 from mdcluster.runtime.observe import log_to_stderr
 from mdcluster.version import VERSION
-from mdcluster.witness.backends import quorum_warnings
 
 if TYPE_CHECKING:
     from mdcluster.daemon.service import Service
@@ -45,7 +44,7 @@ EPILOG = """\
 signals:
   SIGTERM, SIGINT  transfer the writer role, stop the arrays and exit; kernel arrays
                    that are in use keep running and wait for the next daemon
-  SIGHUP           reload clusterips, [resync] and [timing]; a file with errors is ignored
+  SIGHUP           reload the configuration; a file with errors is ignored
 
 exit codes:
   0 stopped cleanly           1 configuration error, or failed self-test
@@ -78,7 +77,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--check",
         action="store_true",
-        help="check the configuration, print the timing proof and exit",
+        help="check this node's configuration, print a verdict and exit",
     )
     made.add_argument(
         "--self-test",
@@ -96,7 +95,7 @@ def parser() -> argparse.ArgumentParser:
         help="create this node's key pair if it has none, print key=... for its clusterips line",
     )
     made.add_argument("--rotate", action="store_true", help="with --keygen: add a new key pair")
-    made.add_argument("--json", action="store_true", help="with --keygen or --self-test: as JSON")
+    made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
 
@@ -113,7 +112,7 @@ def main(argv: list[str] | None = None) -> int:
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
     if args.self_test:
-        return _self_test(json=args.json)
+        return _self_test(in_json=args.json)
     return _node(args)
 
 
@@ -135,7 +134,7 @@ def _node(args: argparse.Namespace) -> int:
     except MdclusterError as error:
         return _fail(error)
     if args.check:
-        return _check(settings, file, line, Path(args.config or SETTINGS_FILE))
+        return _check(settings, file, line, args)
     # This takes its time to load; mistakes in files are to be told at once.
     from mdcluster.daemon.service import Place, Service  # noqa: PLC0415
 
@@ -159,23 +158,29 @@ def _node(args: argparse.Namespace) -> int:
         return _code(error)
 
 
-def _check(settings: Settings, file: ClusterFile, me: NodeLine, settings_file: Path) -> int:
-    """Tell what the files come to; the exit code is the one that the daemon would end with."""
-    print("\n".join([f"this node: {me.name}", "nodes:", *_node_rows(file)]))
-    print("\n".join([*proof(settings.timing), *described(settings)]))
-    warnings, errors = asyncio.run(_addresses(file, me))
-    warnings += (*file.warnings, *plain_text_warnings(file))
-    warnings += group_warnings(settings.control.read_group)
+def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.Namespace) -> int:
+    """The exit code is the one that the daemon would end with, so warnings leave it at 0."""
+    doubts, errors = asyncio.run(_addresses(file, me))
     try:
         watchdog_of(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
         errors.insert(0, error)  # the daemon comes to it first
-    warnings += quorum_warnings(settings.quorum, len(file.voters))
-    warnings += site_warnings(settings, file)
-    warnings += corosync_warnings(settings, len(file.voters), ROOT)
-    for text in (*doubts(settings, settings_file), *warnings):
-        print(f"mdclusterd: warning: {text}", file=sys.stderr)
+    paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
+    found = [*configuration_findings(settings, file, *paths), *witness_findings(settings, file)]
+    found += checkup.warnings(Topic.SETTINGS, *doubts)
+    verdict = "mdclusterd would not start" if errors else "mdclusterd can start"
+    if found:
+        verdict += f"; {len(found)} warning{'s' * (len(found) > 1)} to act on"
+    if args.json:
+        found += checkup.errors(Topic.HOST, *map(str, errors))
+        print(json.dumps(plain({"verdict": verdict, "examined": [me.name], "findings": found})))
+        return _code(errors[0]) if errors else 0
+    rows = [f"this node: {me.name}", "nodes:", *_node_rows(file), *described(settings)]
+    print("\n".join(rows), flush=True)
+    for finding in found:
+        print(f"mdclusterd: warning: {finding.text}", file=sys.stderr)
     codes = [_fail(error) for error in errors]
+    print(f"Verdict: {verdict}.")
     return codes[0] if codes else 0
 
 
@@ -245,15 +250,15 @@ def _sandbox(directory: str, *, sites: bool) -> int:
     return 0
 
 
-def _self_test(*, json: bool) -> int:
+def _self_test(*, in_json: bool) -> int:
     from mdcluster.md.kernel.selftest import as_json, passed, self_test  # noqa: PLC0415
 
     outcomes = []
     for outcome in self_test():
         outcomes.append(outcome)
-        if not json:
+        if not in_json:
             print(outcome, flush=True)
-    if json:
+    if in_json:
         print(as_json(outcomes))
     return 0 if passed(outcomes) else 1
 

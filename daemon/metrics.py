@@ -8,6 +8,8 @@ from prometheus_client import Metric, ProcessCollector
 
 from mdcluster.config.address import Address
 from mdcluster.core.node import Node
+from mdcluster.daemon.node_verbs import member_counters
+from mdcluster.md.driver import MdDriver
 from mdcluster.metrics.recorder import Recorder
 from mdcluster.metrics.server import MetricsServer
 from mdcluster.metrics.snapshot import families
@@ -24,6 +26,7 @@ def start_metrics(
     runtime: Runtime,
     handler: Handler,
     journal: TimedJournal,
+    driver: MdDriver | None = None,
 ) -> None:
     recorder = Recorder(node.env.name)
     ProcessCollector(registry=recorder.registry)
@@ -32,7 +35,9 @@ def start_metrics(
     observed.connect(recorder.on_event)
 
     def collect() -> Iterator[Metric]:
-        yield from families(*handler.snapshot(), recorder.suspended_ages_s(node.holds.reports()))
+        suspended_s = recorder.suspended_ages_s(node.holds.reports())
+        counters = member_counters(driver) if driver else ()
+        yield from families(*handler.snapshot(), suspended_s, counters)
         yield from recorder.registry.collect()
 
     serving = asyncio.create_task(MetricsServer(listen.host, listen.port, collect).run())

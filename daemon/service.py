@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 
 from mdcluster.config.address import Address
@@ -23,9 +22,11 @@ from mdcluster.config.clusterips import ClusterFile, NodeLine, find_self, load_c
 from mdcluster.config.errors import ConfigError, IdentityError
 from mdcluster.config.identity import StateLock, keep, load_or_create
 from mdcluster.config.keystore import KeyPair, load_key_pair
+from mdcluster.config.listing import changed_keys
 from mdcluster.config.settings import Policy, Settings
-from mdcluster.control.access import group_id, group_warnings
+from mdcluster.control.access import group_id
 from mdcluster.control.arrays import Waiting
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.control.server import ControlServer
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Scope
@@ -52,16 +53,20 @@ from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
+from mdcluster.daemon.bundle import Bundle
+from mdcluster.daemon.checkup import Configuration, Examiner
 from mdcluster.daemon.departures import record_departures
 from mdcluster.daemon.fencing import start_fencing
-from mdcluster.daemon.host import doubts
-from mdcluster.daemon.keys import plain_text_warnings
+from mdcluster.daemon.findings import configuration_findings
+from mdcluster.daemon.keys import key_change_warnings
 from mdcluster.daemon.mdstat import MdstatCopy
+from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.peers import Peers
+from mdcluster.daemon.reloading import reloadable_part
 from mdcluster.daemon.revocation import Revocations, rekeyed, revoked_in
 from mdcluster.daemon.sdnotify import SystemdNotifier
-from mdcluster.daemon.sites import report_member_sites, site_warnings
-from mdcluster.daemon.timings import READ_AT_START, current_hello, starting_timing, with_live_timing
+from mdcluster.daemon.sites import report_member_sites
+from mdcluster.daemon.timings import current_hello, starting_timing, with_live_timing
 from mdcluster.fence.build import check_names
 from mdcluster.fence.process import ProcessLock, alone
 from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
@@ -78,6 +83,7 @@ from mdcluster.requests import Requests
 from mdcluster.requests.views import states_of
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.changes import Changes
+from mdcluster.runtime.drill import Drill
 from mdcluster.runtime.executor import Executor
 from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.handler import Handler, Surroundings
@@ -125,7 +131,7 @@ class Service:
 
     def __init__(self, place: Place, notifier: SystemdNotifier) -> None:
         self._place = place
-        self._settings = place.settings
+        self._settings = self._loaded = place.settings
         self._notifier = notifier
         self._observer = observe.Log()
         self._stop = asyncio.Event()
@@ -191,7 +197,7 @@ class Service:
         return settings, new, line, key
 
     def reload(self) -> str:
-        """Read clusterips, [resync] and [timing] again; returns what else takes a restart.
+        """Read both files again; returns what else takes a restart.
 
         ConfigError: one of the files is wrong; nothing is taken of either.
         """
@@ -203,10 +209,9 @@ class Service:
         except ConfigError as error:
             _log_refusal(error)
             raise
-        others = _changed(self._settings, settings)
-        self._settings = dataclasses.replace(
-            self._settings, resync=settings.resync, sites=settings.sites
-        )
+        self._settings, self._loaded = reloadable_part(self._settings, settings), settings
+        others = changed_keys(self._settings, settings)
+        self._fencing.configure(self._settings)
         self._place = dataclasses.replace(place, cluster_file=new, line=line)
         assert self._runtime is not None
         self._peers.change(new, line)
@@ -293,14 +298,14 @@ class Service:
         history = History(settings.paths.state_dir, lambda: node.ledger.term)
         owned.callback(history.close)
         spectator, saved = self._place.line.spectator, OverwrittenSectors(settings.paths.state_dir)
-        fencing, self._reserving = await start_fencing(
+        self._fencing, self._reserving = await start_fencing(
             owned, settings, node, driver, members.registry, runtime.feed, self._addresses
         )
         executor = Executor(
             driver,
             members,
             LocalArrays(me, driver, members, spectator=spectator, known=known, overwritten=saved),
-            fencing,
+            self._fencing,
             runtime.feed,
             runtime.broken,
             inherited=inherited,
@@ -535,11 +540,18 @@ class Service:
             lambda name: (*journal.waiting(name), *space.waiting(name)),
         )
         runtime.inquiry.local_waits = handler.local_waits
+        handler.node_verbs = NodeVerbs(
+            runtime.remote,
+            view,
+            Examiner(self._configuration, view, members.registry, self._findings_now),
+            Bundle(self._configuration, handler.snapshot, history.after),
+            Drill(runtime.remote, node.view, self._fencing.stall_ms, runtime.fall_silent),
+            driver,
+            self._set_speed,
+        )
         entries = node.ledger.entries.values()
         names = partial(naming.commit_names, node, members.registry)
         runtime.on_commit = Changes(entries, names, partial(naming.boots, node, runtime)).take
-        for text in group_warnings(self._settings.control.read_group):
-            log.warning("%s", text)
         read_gid = group_id(self._settings.control.read_group)
         server = ControlServer(paths.run_dir / CONTROL_SOCKET, handler.handle, read_gid=read_gid)
         name = self._place.line.name
@@ -550,7 +562,7 @@ class Service:
         if listen := self._settings.metrics.listen:
             from mdcluster.daemon.metrics import start_metrics  # noqa: PLC0415 - costs memory
 
-            start_metrics(owned, listen, node, runtime, handler, journal)
+            start_metrics(owned, listen, node, runtime, handler, journal, driver)
         await peers.mesh.start()
         owned.push_async_callback(peers.stop)
         await server.start()
@@ -565,13 +577,42 @@ class Service:
         owned.callback(asyncio.create_task(sites).cancel)
         return mdstat
 
+    def _configuration(self) -> Configuration:
+        place = self._place
+        return Configuration(
+            self._settings,
+            self._loaded,
+            place.cluster_file,
+            place.settings_file,
+            place.clusterips,
+            place.read_settings,
+        )
+
+    def _findings_now(self) -> list[Finding]:
+        assert self._peers is not None
+        of_keys = (*key_change_warnings(self._peers.mesh.roster), *self._peers.departure_warnings())
+        return [
+            *warnings(Topic.KEYS, *of_keys, *self._revocations.warnings()),
+            *errors(Topic.FENCING, *self._reservation_problems()),
+        ]
+
+    def _reservation_problems(self) -> list[str]:
+        problems = self._reserving.problems.values() if self._reserving else ()
+        return [f"reservations cannot fence: {why}" for why in sorted(problems)]
+
+    def _set_speed(self, speed_kib: int | None) -> None:
+        assert self._runtime is not None
+        resync = self._loaded.resync
+        if speed_kib is not None:
+            resync = dataclasses.replace(resync, speed_max_kib=speed_kib)
+        self._settings = dataclasses.replace(self._settings, resync=resync)
+        self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
+
     def _with_mesh(self, status: ClusterStatus) -> ClusterStatus:
         assert self._peers is not None
         status = self._peers.with_mesh(status)
         sites = {line.name: line.site for line in self._place.cluster_file.nodes}
-        problems = self._reserving.problems.values() if self._reserving else ()
-        unfenceable = (f"reservations cannot fence: {why}" for why in sorted(problems))
-        risks = (*self._revocations.warnings(), *unfenceable)
+        risks = (*self._revocations.warnings(), *self._reservation_problems())
         return status._replace(
             nodes=tuple(node._replace(site=sites.get(node.name, "")) for node in status.nodes),
             warnings=(*status.warnings, *risks),
@@ -644,12 +685,12 @@ class Service:
 
     async def _warn(self) -> None:
         """Of what `--check` warns of, too: not everybody runs that."""
-        file = self._place.cluster_file
-        for text in (*file.warnings, *plain_text_warnings(file)):
-            log.warning("%s", text)
-        found = doubts(self._settings, self._place.settings_file)
-        for text in await asyncio.to_thread(lambda: [*found, *site_warnings(self._settings, file)]):
-            log.warning("%s", text)
+        place = self._place
+        found = configuration_findings(
+            self._settings, place.cluster_file, place.settings_file, place.clusterips
+        )
+        for finding in await asyncio.to_thread(lambda: [*found]):
+            log.warning("%s", finding.text)
 
     async def _tell_systemd(self, runtime: Runtime) -> None:
         """systemd's watchdog: fed only if the core can still be stepped.
@@ -685,14 +726,6 @@ def _log_refusal(error: ConfigError) -> None:
 
 def _core_lines(file: ClusterFile) -> tuple[Line, ...]:
     return tuple(Line(x.name, x.spectator, x.priority, x.site, x.preferred) for x in file.nodes)
-
-
-def _changed(old: Settings, new: Settings) -> list[str]:
-    """The parts of the settings that differ and are read at the start only."""
-    online = ("resync", "sites", "quorum", "timing", "level_2_timing")
-    names = [field.name for field in dataclasses.fields(Settings) if field.name not in online]
-    names += [f"timing.{name}" for name in READ_AT_START]
-    return [name for name in names if attrgetter(name)(old) != attrgetter(name)(new)]
 
 
 def _sync_limits(settings: Settings) -> SyncLimits:

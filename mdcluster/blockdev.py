@@ -40,6 +40,17 @@ def disks_below(device: Path) -> list[Path]:
     return [disk for slave in slaves for disk in disks_below(slave.resolve())] or [device]
 
 
+def path_states(path: str) -> dict[str, bool]:
+    """Whether each path to a device is up: the disks of a multipath map, or NVMe controllers."""
+    device = sysfs_dir(path)
+    found = {}
+    for disk in disks_below(device) if device else ():
+        for one in sorted(disk.glob("device/nvme*/state")) or [disk / "device/state"]:
+            name = disk.name if one.parent.name == "device" else one.parent.name
+            found[name] = attribute(one.parent, "state") in ("", "running", "live")
+    return found or {path: True}
+
+
 def wwid(path: str) -> str:
     """Of the one LUN or namespace that the device lies on; empty if unknown."""
     device = sysfs_dir(path)

@@ -42,6 +42,7 @@ from mdcluster.control.verbs import (
     SplitArgs,
     StillArgs,
     StopArgs,
+    SyncSpeedArgs,
     Verb,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
@@ -178,16 +179,18 @@ class Changer:
         reply = self._send(Verb.GROW, args)
         device = device_of(args.array)
         text = f"raid_disks for {device} set to {args.raid_disks}"
+        action = f"give {device} {args.raid_disks} raid devices"
         if args.raid_disks is None:
             size = self._component_sectors(args)
             shown = "the largest possible" if size is None else f"{size // 2}K"
             text = f"component size of {device} has been set to {shown}"
+            action = f"set the component size of {device} to {shown}"
             if before is not None and size == before:
                 text = (
                     f"component size of {device} unchanged at {shown}: this host sees no more "
                     "room; if the disks were enlarged, rescan them on every host"
                 )
-        self._done(Verb.GROW, reply, text, array=args.array)
+        self._done(Verb.GROW, reply, text, action, array=args.array)
         return 0
 
     def _component_sectors(self, args: GrowArgs) -> int | None:
@@ -247,12 +250,10 @@ class Changer:
             self._start(step.device, (), run=True)
         elif step.action == "action":
             self._action(step.device)
-        elif step.action in ("reload", "shutdown"):
-            (self._reload if step.action == "reload" else self._shut_down)()
-        elif step.action == "continue-without":
-            self._continue_without(step.device)
-        elif step.action == "fence-ack":
-            self._fence_ack(step.device)
+        elif step.action in _LONE_CHANGES:
+            _LONE_CHANGES[step.action](self)
+        elif step.action in _NODE_CHANGES:
+            _NODE_CHANGES[step.action](self, step.device)
         else:
             verb, text = _NODE_VERBS[step.action]
             args = NodeArgs(proposal(), step.device)
@@ -312,6 +313,26 @@ class Changer:
             text = f"{reply.text}."
         self._done(Verb.FENCE_ACK, reply, text, node=node)
 
+    def _fence_drill(self, node: str) -> None:
+        """It is not sent again after a lost connection, which could fence the node twice."""
+        status, args = self._status(), NodeArgs(proposal(), node)
+        if status.writer == node and not self._dry_run:
+            self._client.call(Verb.FENCE_DRILL, args, dry_run=True)
+            self._send(Verb.TRANSFER, NodeArgs(proposal(), status.node))
+        with Client(self._client.path, patience_s=0) as client:
+            reply = client.call(Verb.FENCE_DRILL, args, self._waiting, dry_run=self._dry_run)
+        text = f"fence {node}" if self._dry_run else f"{reply.text}; power it on or reboot it."
+        self._done(Verb.FENCE_DRILL, reply, text, node=node)
+
+    def _sync_speed(self) -> None:
+        speed_kib = values.speed_kib(self._command.given["sync-speed"])
+        reply = self._send(Verb.SYNC_SPEED, SyncSpeedArgs(proposal(), speed_kib))
+        limit = {None: "as in the settings", 0: "unlimited"}.get(speed_kib, f"{speed_kib} KiB/s")
+        rest = f", but {reply.text}" if reply.text and not self._dry_run else ""
+        self._done(
+            Verb.SYNC_SPEED, reply, f"sync speed: {limit}{rest}.", f"set the sync speed: {limit}"
+        )
+
     def _adopt(self) -> int:
         command = self._command
         name, force = command.given.get("name"), command.has("force")
@@ -339,7 +360,7 @@ class Changer:
             return 1
         text = f"split snapshot {name} off {device_of(array)}"
         if self._dry_run:
-            self._done(Verb.SPLIT, reply, text, array=array)
+            self._done(Verb.SPLIT, reply, text, text, array=array)
             return 0
         pause_ms = build(SnapshotInfo, reply.data, "answer to split", strict=False).pause_ms
         self._done(Verb.SPLIT, reply, f"{text}; writes paused for {pause_ms} ms.", array=array)
@@ -365,7 +386,8 @@ class Changer:
             self._refused(error, array=array)
             return 1
         text = f"{device_of(array)} keeps the half on {keep}"
-        self._done(Verb.RESOLVE_FORK, reply, text, array=array)
+        action = f"keep the half of {device_of(array)} on {keep}"
+        self._done(Verb.RESOLVE_FORK, reply, text, action, array=array)
         self.results[-1]["text"] = loss
         return 0
 
@@ -414,8 +436,14 @@ class Changer:
         args = manage_args(self._command)
         reply = self._client.call(Verb.MANAGE, args, tell, dry_run=self._dry_run)
         if self._dry_run:
+            from mdcluster.tools import plan  # noqa: PLC0415
+
             text = "; ".join(self._text(array, step) for step in args.steps)
-            self._done(Verb.MANAGE, reply, text, array=array)
+            actions = (
+                plan.member_action(step.verb, self._word(step.device), self._word(step.by or ""))
+                for step in args.steps
+            )
+            self._done(Verb.MANAGE, reply, text, *actions, array=array)
         else:
             tell(reply)
 
@@ -442,14 +470,16 @@ class Changer:
             raise RefusedError(Verb.GROW, Reason(Code.CONFLICT, f"{found} on {device}"))
         args = GrowArgs(proposal(), array.name, bitmap=kind, bitmap_chunk_sectors=chunk)
         now = f"internal, with chunks of {chunk // 2}K" if chunk else kind
-        self._change(Verb.GROW, args, f"bitmap of {device} set to {now}", array=array.name)
+        text, action = f"bitmap of {device} set to {now}", f"set the bitmap of {device} to {now}"
+        self._change(Verb.GROW, args, text, action, array=array.name)
 
     def _stop(self, array: str) -> None:
         from mdcluster.tools.assembly import scope_of  # noqa: PLC0415
 
         args = StopArgs(proposal(), array, scope_of(self._command))
         where = " on this node" * self._command.has("local")
-        self._change(Verb.STOP, args, f"stopped {device_of(array)}{where}", array=array)
+        what = f"{device_of(array)}{where}"
+        self._change(Verb.STOP, args, f"stopped {what}", f"stop {what}", array=array)
 
     def _exclusive(self, verb: Verb, array: str) -> None:
         args: Args = ExclusiveArgs(proposal(), array)
@@ -471,16 +501,20 @@ class Changer:
         """mdadm says nothing where it is done (Manage.c); what was asked for is said here."""
         word = values.action(self._command.given["action"])
         args = ActionArgs(proposal(), array, ActionWord(word))
-        self._change(Verb.ACTION, args, f"{word} of {device_of(array)}", array=array)
+        action = f"{'cancel the check or repair of' if word == 'idle' else word} {device_of(array)}"
+        self._change(Verb.ACTION, args, f"{word} of {device_of(array)}", action, array=array)
 
-    def _change(self, verb: Verb, args: Args, text: str, **what: str) -> None:
-        self._done(verb, self._send(verb, args), text, **what)
+    def _change(self, verb: Verb, args: Args, text: str, *actions: str, **what: str) -> None:
+        self._done(verb, self._send(verb, args), text, *actions, **what)
 
     def _send(self, verb: Verb, args: Args) -> Reply:
         return self._client.call(verb, args, self._waiting, dry_run=self._dry_run)
 
-    def _done(self, verb: Verb, reply: Reply, text: str, **what: str) -> None:
-        """mdadm's message, and what the daemon adds to it; of a dry run the plan."""
+    def _done(self, verb: Verb, reply: Reply, text: str, *actions: str, **what: str) -> None:
+        """mdadm's message, and what the daemon adds to it; of a dry run the plan.
+
+        actions: what a dry run would do, if the verb and `what` do not say it.
+        """
         result: dict[str, object] = {
             "action": verb,
             **what,
@@ -492,7 +526,10 @@ class Changer:
             from mdcluster.tools import plan  # noqa: PLC0415
 
             result |= {"state": "planned", "plan": reply.data}
-            if not self._command.has("json"):
+            if self._command.has("json"):
+                return
+            self._output.print(plan.summary(reply.data, actions or [plan.action(verb, **what)]))
+            if self._command.verbosity > 0:
                 self._output.print(plan.text(reply.data, text))
             return
         self._output.say(text)
@@ -559,6 +596,16 @@ class Changer:
         return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
 
 
+_LONE_CHANGES: Final = {
+    "reload": Changer._reload,
+    "shutdown": Changer._shut_down,
+    "sync-speed": Changer._sync_speed,
+}
+_NODE_CHANGES: Final = {
+    "continue-without": Changer._continue_without,
+    "fence-ack": Changer._fence_ack,
+    "fence-drill": Changer._fence_drill,
+}
 _MODES: Final = {
     Mode.CREATE: Changer.create,
     Mode.ASSEMBLE: Changer.assemble,

@@ -1,6 +1,7 @@
 """`mdcadm --test-fencing`: the fence agent must report every running node as on."""
 
 import asyncio
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from mdcluster.config.fencing import Agent
@@ -11,11 +12,12 @@ from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.metadata import Metadata
-from mdcluster.fence.monitor import STATUS_OFF, STATUS_ON
+from mdcluster.fence.power import POWER, power_of
 from mdcluster.tools.cli.command import Command
+from mdcluster.tools.doctor import Examined, examine_all
 from mdcluster.tools.output import Output
 
-POWER: dict[int | None, str] = {STATUS_ON: "on", STATUS_OFF: "off"}
+__all__ = ["POWER", "Result", "run"]
 
 
 class Result(NamedTuple):
@@ -28,29 +30,42 @@ def run(command: Command, client: Client, output: Output) -> int:
     path = command.given.get("config", str(SETTINGS_FILE))
     agent = load_settings(path, required=command.has("config")).fence.agent
     if agent is None:
-        raise MdclusterError(f"{path} has no [fence.agent]; mdclusterd --check tests the rest")
+        raise MdclusterError(f"{path} has no [fence.agent]; mdcadm --doctor tests the rest")
     fence = AgentFence(agent, 0, inspect=True)
     if refusal := (asyncio.run(fence.metadata()) or Metadata()).refusal(agent):
         raise MdclusterError(refusal)
+    nodes = client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+    voters = [node for node in nodes if node.role is not NodeRole.SPECTATOR]
+    daemons = {} if command.has("config") else examine_all(client.path, voters)
+    for name, found in daemons.items():
+        if not isinstance(found, Examined):
+            output.error(f"the daemon on {name} was not tested: {found}")
     results = []
-    for node in client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes:
-        if node.role is not NodeRole.SPECTATOR:
-            results.append(result := _test(agent, fence, node))
-            if not command.has("json"):
-                verdict = f"FAILED: {result.problem}" if result.problem else "ok"
-                output.print(f"{result.node}: power {result.power}: {verdict}\n")
+    for node in voters:
+        result = _test(agent, fence, node)
+        problem = result.problem or next(daemon_problems(node.name, daemons), "")
+        results.append(result._replace(problem=problem))
+        if not command.has("json"):
+            verdict = f"FAILED: {problem}" if problem else "ok"
+            output.print(f"{result.node}: power {result.power}: {verdict}\n")
     if command.has("json"):
         output.print_json({"results": results})
     return int(any(result.problem for result in results))
 
 
+def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
+    """The daemons fence with the settings that they have loaded, which may not be the file's."""
+    for name, found in daemons.items():
+        if name != node and isinstance(found, Examined):
+            power = next((one for one in found.checkup.power if one.node == node), None)
+            if power is None:
+                yield f"{name} cannot fence it; check the file there, and run mdcadm --reload"
+            elif power.problem:
+                yield f"on {name}: {power.problem}"
+
+
 def _test(agent: Agent, fence: AgentFence, node: NodeInfo) -> Result:
-    section = f"[fence.agent.nodes.{node.name}]"
     if node.name not in agent.nodes:
-        return Result(node.name, "unknown", f"it cannot be fenced; add {section}")
-    status = asyncio.run(fence.status(node.name))
-    if status.code not in POWER:
-        return Result(node.name, "unknown", status.told)
-    if status.code == STATUS_OFF and node.alive:
-        return Result(node.name, "off", f"the node is running; check {section}")
-    return Result(node.name, POWER[status.code])
+        cure = f"add [fence.agent.nodes.{node.name}]"
+        return Result(node.name, "unknown", f"it cannot be fenced; {cure}")
+    return Result(*asyncio.run(power_of(fence, node.name, alive=node.alive)))

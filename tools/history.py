@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from mdcluster.control.client import Client
 from mdcluster.control.history import HistoryData, HistoryEntry
+from mdcluster.control.kinds import title
 from mdcluster.control.verbs import HistoryArgs, Verb
 from mdcluster.tools.output import one_line
 
@@ -71,7 +72,7 @@ def words(event: str, array: str, node: str, text: str, by: str) -> str:
     """``changed data: ... (asked by root@a)``: what happened, for people."""
     about = ", ".join(filter(None, (array, node)))
     asked = f" (requested by {by})" if by else ""
-    return f"{event}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
+    return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
 
 
 def local_time(text: str, shape: str = "%Y-%m-%d %H:%M:%S") -> str:

@@ -29,6 +29,12 @@ _STREAMS = {
     "serve": "serve.command",
 }
 """Actions that outlast a connection to the daemon, and their modules."""
+_WITH_CLIENT = {
+    "test-fencing": "fence_test",
+    "scheduled-check": "scheduled_check",
+    "doctor": "doctor",
+    "report": "support_bundle",
+}
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -107,18 +113,15 @@ def _one(command: Command, output: Output) -> int:
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
 
     path = socket_path(command.given.get("socket"))
+    if action == "activate" and command.has("timeout") and not command.has("dry-run"):
+        return int(import_module(".readiness", __package__).activate(command, path, output))
     if action in _STREAMS:
         code: int = import_module(f".{_STREAMS[action]}", __package__).run(command, path, output)
         return code
     with Client(path) as client:
-        if action == "test-fencing":
-            from mdcluster.tools import fence_test  # noqa: PLC0415
-
-            return fence_test.run(command, client, output)
-        if action == "scheduled-check":
-            from mdcluster.tools import scheduled_check  # noqa: PLC0415
-
-            return scheduled_check.run(command, client, output)
+        if action in _WITH_CLIENT:
+            module = import_module(f".{_WITH_CLIENT[action]}", __package__)
+            return int(module.run(command, client, output))
         if action in reports.REPORTS:
             return reports.REPORTS[action](command, client, output)
         from mdcluster.tools.actions import Changer  # noqa: PLC0415

@@ -219,7 +219,7 @@ def _man_page() -> str:
         "[mode] array [options] devices...",
         "--detail|--stop|--wait array...",
         "--examine device...",
-        "--cluster|--why|--mdstat|--check-timing",
+        "--cluster|--why|--doctor|--mdstat",
     )
     parts = [
         '.TH MDCADM 8 "" "mdcluster" "System Administration"\n',
@@ -288,6 +288,8 @@ def _man_option(option: Option) -> str:
     text = option.text[0].upper() + option.text[1:] + "."
     if option.standing is Standing.REFUSED:
         text += f" Not supported for cluster arrays: {option.why}."
+    elif option.standing is Standing.IGNORED:
+        text += f" It is ignored for cluster arrays: {option.why}."
     elif option.why:
         text += f" {option.why[0].upper()}{option.why[1:]}."
     for why in dict.fromkeys(option.refused.values()):

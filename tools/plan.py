@@ -1,14 +1,66 @@
-"""What a dry run tells, for people: each change, and who does what for it, in order."""
+"""The text of a dry run: one sentence, or with --verbose the steps of each node."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
 from mdcluster.control.shape import build
+from mdcluster.control.verbs import Verb
 from mdcluster.texts import printable
+from mdcluster.tools.output import device_of
 
 _WIDTH: Final = 9
+
+
+_ACTIONS: Final = {
+    Verb.CREATE: "create {array}",
+    Verb.ADOPT: "adopt {devices}",
+    Verb.RELEASE: "turn {array} into a plain md array",
+    Verb.ASSEMBLE: "start {array}",
+    Verb.ACTIVATE: "activate {array} on this node",
+    Verb.DEACTIVATE: "deactivate {array} on this node",
+    Verb.EXCLUSIVE: "make {array} exclusive",
+    Verb.SHARED: "make {array} shared",
+    Verb.READONLY: "make {array} read-only",
+    Verb.READWRITE: "make {array} writable",
+    Verb.ERASE: "erase the superblock on {device}",
+    Verb.TRANSFER: "make {node} the writer",
+    Verb.FENCE_ACK: "declare {node} fenced",
+    Verb.FENCE_DRILL: "fence {node}",
+    Verb.CONTINUE_WITHOUT: "continue without {node}",
+    Verb.RELOAD: "reload the configuration",
+    Verb.SHUTDOWN: "stop the daemons of all nodes",
+}
+_STEPS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
+
+
+def action(verb: Verb, **what: str) -> str:
+    """ "stop /dev/md/data"."""
+    if "array" in what:
+        what["array"] = device_of(what["array"])
+    return _ACTIONS[verb].format(**what) if verb in _ACTIONS else " ".join([verb, *what.values()])
+
+
+def member_action(verb: Verb, device: str, by: str = "") -> str:
+    return f"{_STEPS.get(verb, verb)} {device}{' with ' * bool(by)}{by}"
+
+
+def summary(data: object, actions: Sequence[str]) -> str:
+    """ "Would fail b, add d and recover 251 MiB"."""
+    plan = build(PlanData, data, "answer to a dry run", strict=False)
+    if _does_nothing(plan):
+        return "Would change nothing.\n"
+    *first, last = filter(None, (*actions, plan.sync))
+    lines = [f"Would {', '.join(first)}{' and ' * bool(first)}{last}."]
+    lines += [f"Warning: {risk}." for risk in plan.risks]
+    lines += [f"It would first wait: {why}." for why in plan.waits]
+    return "".join(f"{printable(line)}\n" for line in lines)
+
+
+def _does_nothing(plan: PlanData) -> bool:
+    return not any(c.first or c.entry or c.nodes or c.afterwards for c in plan.changes)
 
 
 def text(data: object, said: str) -> str:
@@ -18,7 +70,7 @@ def text(data: object, said: str) -> str:
     lines += [_line("waits", why) for why in plan.waits]
     for change in plan.changes:
         lines += _change(change)
-    if not any(change.entry or change.nodes or change.afterwards for change in plan.changes):
+    if _does_nothing(plan):
         lines.append("  nothing to do")
     return "".join(f"{printable(line)}\n" for line in lines)
 

@@ -69,8 +69,10 @@ def _of_cluster(word: str, command: Command) -> tuple[dict[str, object] | None, 
         return None
     level = examine.level_name(array.level)
     if array.state is ArrayWord.INACTIVE:
-        return None, (
-            f"{printable(word)}: inactive {level} array.  Use mdcadm --assemble to start it.\n"
+        option = "--activate" if array.exclusive else "--assemble"
+        return (
+            None,
+            f"{printable(word)}: inactive {level} array.  Use mdcadm {option} to start it.\n",
         )
     data: dict[str, object] = {
         "level": level,

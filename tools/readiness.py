@@ -1,7 +1,9 @@
-"""``mdcadm --wait-ready``: wait until arrays can be used on this node. It changes nothing."""
+"""Waiting for arrays at boot: ``mdcadm --wait-ready`` and ``--activate --timeout``."""
 
 import os
+import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -9,11 +11,12 @@ from mdcluster.control.arrays import ArrayDetail, Waiting
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, WhyData
-from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.control.verbs import ActivateArgs, ArrayArgs, NoArgs, Verb
 from mdcluster.core.reasons import Code
 from mdcluster.core.waits import Cause
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.devnames import kernel_names
+from mdcluster.tools.actions import proposal
 from mdcluster.tools.cli import values
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.health import describe
@@ -24,6 +27,8 @@ POLL_S = 0.5
 EXPLAIN_S = 2.0
 """Asking why involves every node, so it is done less often."""
 REPLY_S = 5.0
+RETRY_S = 2.0
+_PASSING = (Code.NO_WRITER, Code.BUSY, Code.PREPARE_FAILED, Code.UNAVAILABLE, Code.OUTCOME_UNKNOWN)
 SYS_BLOCK = Path("/sys/block")
 _BLOCKING = (Cause.CATCHING_UP, Cause.LEAVING, Cause.LEFT, Cause.HUNG, Cause.LEASE)
 _CLUSTER_WIDE = (Cause.WRITER, Cause.LEASE, Cause.REFUSED, Cause.VOTE, Cause.STATE_DIRECTORY)
@@ -81,6 +86,54 @@ def _seconds(text: str) -> float:
     if text == "infinity":
         return float(text)
     return values.count(text.removesuffix("s"), "seconds for --timeout", 0, digits_max=6)
+
+
+def activate(command: Command, path: str, output: Output) -> int:
+    """`--activate --timeout`: for the boot, when the daemon or the quorum may still be missing."""
+    deadline_s = time.monotonic() + _seconds(command.given["timeout"])
+    notifier, shown, results = SystemdNotifier(), set[str](), list[dict[str, str]]()
+
+    def waiting(text: str) -> None:
+        if time.monotonic() >= deadline_s:
+            raise TimeoutError(text)
+        if text and (key := re.sub(r"\d+", "#", text)) not in shown:
+            shown.add(key)
+            output.say(f"waiting: {text}")
+            notifier.tell(f"STATUS={one_line(text)}")
+
+    for name in command.names:
+        result = {"action": "activate", "array": name, "state": "done", "text": ""}
+        try:
+            _activate(name, command, path, waiting)
+            output.say(f"activated {link_of(name)} on this node")
+        except (RefusedError, TimeoutError) as error:
+            late = isinstance(error, TimeoutError)
+            text = f"timed out: {error}; --deactivate cancels the request" if late else str(error)
+            code = error.code if isinstance(error, RefusedError) else Code.OUTCOME_UNKNOWN
+            result |= {"state": "refused", "text": text, "code": code}
+            output.error(text)
+        results.append(result)
+    if command.has("json"):
+        output.print_json({"results": results})
+    return int(any(result["state"] != "done" for result in results))
+
+
+def _activate(name: str, command: Command, path: str, waiting: Callable[[str], None]) -> None:
+    while True:
+        args = ActivateArgs(
+            proposal(), name, command.has("migrate"), run_after_wait=command.has("run-after-wait")
+        )
+        synced = False
+        try:
+            with Client(path, patience_s=0) as client:
+                synced = bool(client.ask(Verb.STATUS, NoArgs(), ClusterStatus).io_lease_ms_left)
+                client.call(Verb.ACTIVATE, args, lambda reply: waiting(reply.text))
+            return
+        except ControlError as error:
+            if isinstance(error, RefusedError) and synced and error.code not in _PASSING:
+                raise
+            waiting(str(error))
+        time.sleep(RETRY_S)
 
 
 def _waiting(names: tuple[str, ...], client: Client, *, explain: bool) -> list[Waiting]:

@@ -230,6 +230,6 @@ REPORTS = {
 def error_code(command: Command) -> int:
     """The exit code where nothing could be asked at all."""
     actions = {step.action for step in command.steps}
-    if command.has("test") and actions & {"detail", "cluster"}:
+    if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
         return TEST_ERROR
     return WAIT_ERROR if actions and actions <= {"wait", "wait-clean"} else 1

@@ -19,6 +19,7 @@ READ_ONLY_VERBS: Final = frozenset(
         Verb.WAIT,
         Verb.EVENTS,
         Verb.HISTORY,
+        Verb.MEMBER_IO,
     }
 )
 READERS_MAX: Final = 16

@@ -3,6 +3,7 @@
 docs/CONTROL.md shows how they are told.
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 KINDS: Final[dict[str, str]] = {
@@ -14,6 +15,7 @@ KINDS: Final[dict[str, str]] = {
     "changed": "this node applied a committed change",
     "committed": "a commit of an array or of the cluster",
     "daemon_started": "this daemon has started",
+    "drill_started": "this node has fallen silent for a fence drill",
     "fence_run": "a fence agent run or a preempt has ended",
     "fence_started": "a fence provider has begun to act on a node",
     "io_held": "this node suspended its writes: its I/O lease expired",
@@ -48,3 +50,53 @@ KINDS: Final[dict[str, str]] = {
     "writer_lost": "this node lost contact with the writer",
     "writer_stood_down": "this node is no longer the writer",
 }
+
+TITLES: Final[dict[str, str]] = {
+    "apply_failed": "could not apply a change to",
+    "array_kept": "left running",
+    "array_left": "left",
+    "array_not_running": "does not run",
+    "asked": "request",
+    "drill_started": "silent for a fence drill",
+    "fence_run": "fence attempt on",
+    "fence_started": "fencing",
+    "io_held": "writes suspended without an I/O lease on",
+    "io_resumed": "writes resumed on",
+    "member_failed": "member failed in",
+    "node_down": "disconnected from",
+    "node_evicted": "marked for fencing",
+    "node_fenced": "fenced",
+    "node_reported": "received the state of",
+    "node_restarted": "saw a restart of",
+    "node_suspect": "missed heartbeats of",
+    "node_up": "connected to",
+    "quorum_waived": "continuing without",
+    "re_add_scheduled": "re-add scheduled for",
+    "writer_changed": "new writer",
+    "writer_lost": "lost contact with the writer",
+    "writer_stood_down": "writer role given up by",
+}
+"""For people, before the array or node. The other kinds read well without their underscores."""
+_BARE: Final = ("why", "how", "change", "device", "result", "action", "provider", "sync")
+"""Facts whose values explain themselves."""
+
+
+def title(kind: str) -> str:
+    return TITLES.get(kind, kind.replace("_", " "))
+
+
+def details(facts: Mapping[str, object]) -> str:
+    """An event's own facts, for people."""
+    if "what" in facts:
+        return str(facts["what"])
+    done, end = facts.get("complete_sectors"), facts.get("end_sectors")
+    if isinstance(done, int) and isinstance(end, int):
+        return f"{facts.get('sync')}, at {done / 2048:.0f} of {end / 2048:.0f} MiB"
+    return ", ".join(
+        str(value) if key in _BARE else _labelled(key, value) for key, value in facts.items()
+    )
+
+
+def _labelled(key: str, value: object) -> str:
+    unit = " ms" * key.endswith("_ms")
+    return f"{key.removesuffix('_ms').replace('_', ' ')} {value}{unit}"

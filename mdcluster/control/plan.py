@@ -28,8 +28,13 @@ class ChangePlan(NamedTuple):
 
 
 class PlanData(NamedTuple):
-    """waits: what would have to be over before the first change is begun."""
+    """waits: what would have to be over before the first change is begun.
+
+    sync: the copying that follows, such as "recover 251 MiB". risks: what could be lost.
+    """
 
     writer: str
     changes: tuple[ChangePlan, ...]
     waits: tuple[str, ...] = ()
+    sync: str = ""
+    risks: tuple[str, ...] = ()

@@ -65,6 +65,11 @@ class Verb(StrEnum):
     CONTINUE_WITHOUT = "continue_without"
     RELOAD = "reload"
     SHUTDOWN = "shutdown"
+    MEMBER_IO = "member_io"
+    CHECKUP = "checkup"
+    DIAGNOSTICS = "diagnostics"
+    FENCE_DRILL = "fence_drill"
+    SYNC_SPEED = "sync_speed"
 
 
 # --- arguments ---------------------------------------------------------------------------
@@ -92,6 +97,19 @@ class HistoryArgs(NamedTuple):
     """Entries with a higher number than this; 0: from the oldest that is kept."""
 
     after: int = 0
+
+
+class CheckupArgs(NamedTuple):
+    """That node's daemon examines its configuration, its members and its fence agent."""
+
+    node: str
+
+
+class DiagnosticsArgs(NamedTuple):
+    """file: of that node's part of a support bundle."""
+
+    node: str
+    file: str
 
 
 class CreateArgs(NamedTuple):
@@ -317,7 +335,7 @@ class EraseArgs(NamedTuple):
 
 
 class NodeArgs(NamedTuple):
-    """For transfer, fence_ack, admit."""
+    """For transfer, fence_ack, fence_drill, admit."""
 
     proposal: str
     node: str
@@ -344,6 +362,13 @@ class ShutdownArgs(NamedTuple):
     proposal: str
 
 
+class SyncSpeedArgs(NamedTuple):
+    """Overrides `[resync] speed_max_kib` on all voters. 0: no limit. None: as in their files."""
+
+    proposal: str
+    speed_max_kib: int | None = None
+
+
 ChangeArgs = (
     CreateArgs
     | AdoptArgs
@@ -366,9 +391,10 @@ ChangeArgs = (
     | ContinueArgs
     | ReloadArgs
     | ShutdownArgs
+    | SyncSpeedArgs
 )
 """Of verbs that change something: a retry carries the same proposal id."""
-Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | ChangeArgs
+Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | CheckupArgs | DiagnosticsArgs | ChangeArgs
 
 ARGS: dict[Verb, type[Args]] = {
     Verb.STATUS: NoArgs,
@@ -412,6 +438,11 @@ ARGS: dict[Verb, type[Args]] = {
     Verb.CONTINUE_WITHOUT: ContinueArgs,
     Verb.RELOAD: ReloadArgs,
     Verb.SHUTDOWN: ShutdownArgs,
+    Verb.MEMBER_IO: NoArgs,
+    Verb.CHECKUP: CheckupArgs,
+    Verb.DIAGNOSTICS: DiagnosticsArgs,
+    Verb.FENCE_DRILL: NodeArgs,
+    Verb.SYNC_SPEED: SyncSpeedArgs,
 }
 
 

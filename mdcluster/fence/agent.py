@@ -19,11 +19,13 @@ Rules of this file:
 import asyncio
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from tenacity import AsyncRetrying, retry_if_result, stop_after_delay, wait_exponential
 
 from mdcluster.config.fencing import Agent
+from mdcluster.config.listing import secret_options, without_secrets
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model import Life
 from mdcluster.fence.metadata import READ_DEADLINE_S, Metadata, read_metadata, seconds_as_ms
@@ -98,15 +100,30 @@ class AgentFence:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
         return self._metadata
 
+    def inherit(self, old: "AgentFence") -> None:
+        """After a reload: keep what is known about the nodes whose options have not changed."""
+        before, now = old._agent, self._agent
+        same = {
+            x for x in now.nodes.keys() & before.nodes if now.options_of(x) == before.options_of(x)
+        }
+        if before.command == now.command:
+            self._metadata = old._metadata
+            if old._monitor is not None:
+                self._monitor = AgentMonitor(self.status, tuple, int, self._clock_ms)
+                self._monitor.inherit(old._monitor, same)
+
     async def monitor(
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]
     ) -> None:
         """Until cancelled; see monitor.py."""
         metadata = await self.metadata() or Metadata()
         if self._agent.verify and not metadata.refusal(self._agent):
+            inherited = self._monitor
             self._monitor = AgentMonitor(
                 self.status, lambda: self._agent.nodes.keys() & connected(), term, self._clock_ms
             )
+            if inherited is not None:
+                self._monitor.inherit(inherited, self._agent.nodes)
             await self._monitor.run()
 
     async def status(self, name: str) -> Outcome:
@@ -226,8 +243,9 @@ class AgentFence:
         if seconds_as_ms(lines, "delay"):
             lines["delay"] = "0"
         text = "".join(f"{key}={value}\n" for key, value in lines.items())
+        redact = partial(without_secrets, secrets=secret_options(options))
         try:
-            return await run_bounded(command, text.encode(), self._run_deadline_s(name))
+            return await run_bounded(command, text.encode(), self._run_deadline_s(name), redact)
         except OSError as error:
             return Outcome(None, f"{command} cannot be run: {error.strerror}")
 

@@ -73,20 +73,20 @@ def absent(settings: Settings) -> Iterator[str]:
 
 def _kept_alive() -> Iterator[str]:
     """Where systemd lets a host write on that its watchdog should have reset by then."""
-    if _systemd_says("RebootWatchdogUSec") not in ("", "0"):  # by default systemd takes it over
+    if systemd_property("RebootWatchdogUSec") not in ("", "0"):  # by default systemd takes it over
         yield (
             "[fence] watchdog: systemd keeps feeding it during a reboot, while other nodes "
             "consider this host fenced; set RebootWatchdogSec=off in /etc/systemd/system.conf "
             "and reboot"
         )
-    if _systemd_says("LoadState", "sleep.target") == "loaded":
+    if systemd_property("LoadState", "sleep.target") == "loaded":
         yield (
             "[fence] watchdog: it stops during suspend, so this host could wake up and corrupt "
             "data after being considered fenced; run systemctl mask sleep.target"
         )
 
 
-def _systemd_says(name: str, *unit: str) -> str:
+def systemd_property(name: str, *unit: str) -> str:
     """A property of a unit, or of systemd itself; '' where there is no systemd."""
     ask = ["systemctl", "show", "--value", f"--property={name}", *unit]
     try:

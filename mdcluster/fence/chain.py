@@ -16,6 +16,10 @@ class FenceChain:
     """Asks each provider in order until one confirms; else says what each waits for."""
 
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
+        self.use(providers)
+
+    def use(self, providers: Sequence[FenceProvider]) -> None:
+        """An attempt that is under way ends with the providers that it began with."""
         self._providers = tuple(providers)
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 

@@ -87,5 +87,8 @@ class AgentMonitor:
         heard_since = last.term == self._term() and ask.heard_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 
+    def inherit(self, old: "AgentMonitor", names: Collection[str]) -> None:
+        self._results |= {name: one for name, one in old._results.items() if name in names}
+
     def forget(self, name: str) -> None:
         self._results.pop(name, None)

@@ -27,11 +27,14 @@ class Outcome:
     output: bytes = b""
 
 
-async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome:
+async def run_bounded(
+    command: Path, given: bytes, deadline_s: float, redact: Callable[[str], str] = str
+) -> Outcome:
     """Run a program with `given` on its standard input, at most INPUT_MAX bytes.
 
     One that writes more than OUTPUT_MAX, or has not ended by its deadline (or when the caller is
-    cancelled), is killed with all of its process group.
+    cancelled), is killed with all of its process group. `redact` gets the line of its output that
+    the outcome quotes.
 
     Raises:
         OSError: it cannot be started.
@@ -59,7 +62,7 @@ async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome
         async with asyncio.timeout(deadline_s):
             await process.wait()
     except TimeoutError:
-        return Outcome(None, f"timed out after {deadline_s:g} s, killed{reader.quoted()}")
+        return Outcome(None, f"timed out after {deadline_s:g} s, killed{reader.quoted(redact)}")
     finally:
         await _end(process)
         reader.close()
@@ -67,8 +70,8 @@ async def run_bounded(command: Path, given: bytes, deadline_s: float) -> Outcome
         return Outcome(None, f"more than {OUTPUT_MAX} bytes of output, killed")
     code = process.returncode
     if code is None or code < 0:
-        return Outcome(None, f"killed by signal {-(code or 0)}{reader.quoted()}")
-    return Outcome(code, f"exit code {code}{reader.quoted()}", reader.data)
+        return Outcome(None, f"killed by signal {-(code or 0)}{reader.quoted(redact)}")
+    return Outcome(code, f"exit code {code}{reader.quoted(redact)}", reader.data)
 
 
 def _at_normal_priority(command: Path) -> list[str | Path]:
@@ -136,9 +139,9 @@ class _Reader:
         self._loop.remove_reader(self._fd)
         os.close(self._fd)
 
-    def quoted(self) -> str:
+    def quoted(self, redact: Callable[[str], str]) -> str:
         """Its last line, printable and not too long."""
         lines = self.data.decode("utf-8", "replace").split("\n")
         text = next((line.strip() for line in reversed(lines) if line.strip()), "")
-        shown = "".join(c if c.isprintable() else "?" for c in text[:TOLD_MAX])
+        shown = "".join(c if c.isprintable() else "?" for c in redact(text)[:TOLD_MAX])
         return f" ({shown})" if shown else ""

@@ -55,7 +55,7 @@ class Registrations:
     ) -> None:
         self._me = me
         self._key = key_of(me.node)
-        self._patterns = patterns
+        self.patterns = patterns
         self._timing = timing
         self._marks = marks
         self._in_use = in_use
@@ -67,7 +67,7 @@ class Registrations:
         """By path: since when the reservation is known to exist."""
 
     def covers(self, path: str) -> bool:
-        return os.path.realpath(path) in listed_devices(self._patterns)
+        return os.path.realpath(path) in listed_devices(self.patterns)
 
     async def is_locked(self, path: str) -> bool:
         try:

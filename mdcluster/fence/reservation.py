@@ -57,7 +57,7 @@ class ReservationFence:
         host_up: Callable[[str], Awaitable[bool]] = _assume_up,
         abort: bool | None = None,
     ) -> None:
-        self._abort = abort
+        self.abort = abort
         self._host_up = host_up
         self._registrations = registrations
         self._targets = targets
@@ -151,7 +151,7 @@ class ReservationFence:
     async def _preempt(self, ask: Fence, device: DeviceId) -> Preemption:
         try:
             path = await self._find(device)
-            abort = self._registrations.can_abort(path) if self._abort is None else self._abort
+            abort = self._registrations.can_abort(path) if self.abort is None else self.abort
             removed = await self._registrations.preempt(path, ask.life, abort=abort)
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))

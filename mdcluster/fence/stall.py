@@ -82,9 +82,11 @@ def o2cb_threshold_for(stall_ms: int) -> int:
     return -(-stall_ms // O2CB_BEAT_MS) + 2
 
 
-def stall_warnings(stall_ms: int | None, limit_ms: int | None, root: Path) -> Iterator[str]:
+def stall_warnings(
+    stall_ms: int | None, limit_ms: int | None, root: Path, *, assume_stacks: bool = True
+) -> Iterator[str]:
     """limit_ms: fence.stall_limit_ms. Without it and without a stack found below `root`, the
-    defaults of both stacks apply: they are usually set up after the array."""
+    defaults of both stacks apply if `assume_stacks`: they are usually set up after the array."""
     threshold, io_timeout_s = _o2cb_threshold(root), _sanlock_io_timeout_s(root)
     in_use = bool(threshold or io_timeout_s or limit_ms)
     if stall_ms is None:
@@ -96,7 +98,7 @@ def stall_warnings(stall_ms: int | None, limit_ms: int | None, root: Path) -> It
         return
     stall = f"a dead host can stall writes for {stall_ms / 1000:.0f} s"
     otherwise = ""
-    if not in_use:
+    if assume_stacks and not in_use:
         threshold, io_timeout_s = O2CB_THRESHOLD, SANLOCK_IO_TIMEOUT_S
         otherwise = f" (if you do not use it, set [fence] stall_limit_ms = {stall_ms})"
     if threshold and threshold < (needed := o2cb_threshold_for(stall_ms)):

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from mdcluster.md import io_threads
+from mdcluster.md.io_counters import IoCounters
 
 THREADS: Final = 4
 """The most that one member uses at a time."""
@@ -35,6 +36,7 @@ class IoRequest:
 
     future: "asyncio.Future[Any]"  # the call's outcome, or LateError at the deadline
     since_s: float
+    ended_s = 0.0
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
@@ -88,6 +90,7 @@ class IoQueue:
         on_idle: Callable[[], None] = lambda: None,
     ) -> None:
         self.outstanding: dict[IoRequest, None] = {}  # late ones included; an ordered set
+        self.counters = IoCounters()
         self._path = path
         self._deadline_ms = deadline_ms
         self._on_late_write = on_late_write
@@ -157,7 +160,7 @@ class IoQueue:
             if self._waiting and self._threads < THREADS:
                 self._wake()
             batch[0].run()
-            self._moved_s = self._loop.time()
+            self._moved_s = batch[0].ended_s = self._loop.time()
             self._completions.post(self._complete, batch)
 
     def _take(self) -> list[IoRequest]:
@@ -175,6 +178,10 @@ class IoQueue:
     def _complete(self, requests: list[IoRequest]) -> None:
         for request in requests:
             del self.outstanding[request]
+            if request.begun:
+                self.counters.requests += 1
+                self.counters.time_ms += 1000 * max(request.ended_s - request.since_s, 0)
+                self.counters.errors += isinstance(request.error, OSError) and not request.late
             request.resolve(request.error)
         if self._progress is not None:
             self._progress.set()
@@ -206,6 +213,7 @@ class IoQueue:
 
     def _expire(self, request: IoRequest) -> None:
         late = self._loop.create_future()
+        self.counters.errors += 1
         if request.writes:
             self._on_late_write(late)
         request.resolve(LateError(f"no answer within {self._deadline_ms} ms", self._path, late))

@@ -27,6 +27,7 @@ from typing import Any, Final
 from mdcluster.md.buffers import aligned, aligned_buffer
 from mdcluster.md.driver import DriverError, Identity
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
+from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.io_queue import THREADS, IoQueue, IoRequest, LateError
 
 __all__ = [
@@ -118,6 +119,10 @@ class MemberIo:
         """Created at first use, so that the constructor needs no running event loop."""
         on_late_write = partial(self._settings.late.add, self.identity)
         return IoQueue(self.path, self._settings.deadline_ms, on_late_write, self._close_if_idle)
+
+    @property
+    def counters(self) -> IoCounters:
+        return self._queue.counters
 
     @classmethod
     async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":

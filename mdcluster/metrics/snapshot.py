@@ -6,6 +6,7 @@ from itertools import chain
 from prometheus_client import Metric
 
 from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.member_io import MemberCounters
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.mesh.refusals import Reason
 
@@ -36,6 +37,9 @@ HELP = {
     "array_degraded": "Roles without a member in sync.",
     "array_members": "Members in each state.",
     "member_state": "1 for the state that the member is in.",
+    "member_requests_total": "Requests of this node that the member has completed.",
+    "member_request_seconds_total": "Time of those requests together.",
+    "member_errors_total": "I/O errors of the member on this node.",
     "member_site_info": "The site of the member, if it has one.",
     "array_site_complete": "Whether the site's members in sync hold all data of the array.",
     "array_suspended_seconds": "How long the suspended range has not moved on this node.",
@@ -52,14 +56,19 @@ Samples = Iterator[tuple[str, dict[str, str], float]]
 
 
 def families(
-    status: ClusterStatus, arrays: Iterable[ArrayDetail], suspended_s: Mapping[str, float]
+    status: ClusterStatus,
+    arrays: Iterable[ArrayDetail],
+    suspended_s: Mapping[str, float],
+    counters: Iterable[MemberCounters] = (),
 ) -> Iterable[Metric]:
     found = {}
     for name, text in HELP.items():
         kind = "counter" if name.endswith("_total") else "gauge"
         found[name] = Metric(f"mdcluster_{name.removesuffix('_total')}", text, kind)
+    arrays = [*arrays]
+    of_members = _members(counters, {array.uuid: array.name for array in arrays})
     of_arrays = (_array(array, suspended_s.get(array.uuid, 0)) for array in arrays)
-    for name, labels, value in chain(_cluster(status), _peers(status), *of_arrays):
+    for name, labels, value in chain(_cluster(status), _peers(status), *of_arrays, of_members):
         found[name].add_sample(f"mdcluster_{name}", {"node": status.node, **labels}, value)
     return found.values()
 
@@ -99,6 +108,14 @@ def _peers(status: ClusterStatus) -> Samples:
             yield "link_up", labels, link.up
             if link.up and link.rtt_us is not None:
                 yield "link_rtt_seconds", labels, link.rtt_us / 1e6
+
+
+def _members(counters: Iterable[MemberCounters], names: Mapping[str, str]) -> Samples:
+    for one in counters:
+        labels = {"array": names.get(one.array, one.array), "member": one.member}
+        yield "member_requests_total", labels, one.requests
+        yield "member_request_seconds_total", labels, one.time_ms / 1000
+        yield "member_errors_total", labels, one.errors
 
 
 def _array(array: ArrayDetail, suspended_s: float) -> Samples:

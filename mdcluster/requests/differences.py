@@ -1,6 +1,6 @@
 """What differs between two states of an entry, in words. Pure."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from mdcluster.core.model import (
@@ -11,6 +11,7 @@ from mdcluster.core.model import (
     Life,
     Member,
     NodeId,
+    Voter,
 )
 from mdcluster.core.rules.bad_sectors import in_words, span_of
 from mdcluster.core.rules.crash_repair import is_repairing
@@ -61,6 +62,20 @@ def _configuration(before: ClusterState, after: ClusterState) -> Iterator[str]:
         yield f"timings changed: {', '.join(changed)}"
 
 
+def _voter_differences(before: Iterable[Voter], after: Iterable[Voter]) -> Iterator[str]:
+    old, new = ({voter.name: voter for voter in voters} for voters in (before, after))
+    for name in sorted(old.keys() | new.keys()):
+        was, now = old.get(name), new.get(name)
+        if now is None:
+            yield f"{name} is no longer a voter"
+        elif was is None or (was.node is None) != (now.node is None):
+            yield f"{name} is a voter" if now.node else f"{name} is listed, but has no vote yet"
+        elif was.node != now.node:
+            yield f"{name} votes with a new identity"
+        elif was.priority != now.priority:
+            yield f"{name} has priority {now.priority}"
+
+
 def differences(
     before: ArrayState | ClusterState | None,
     after: ArrayState | ClusterState,
@@ -71,9 +86,7 @@ def differences(
     """A line for each thing that differs. checkpoints: also how far a resync has come."""
     if isinstance(after, ClusterState):
         old = before.voters if isinstance(before, ClusterState) else ()
-        for voter in sorted(set(old) ^ set(after.voters), key=lambda v: (v.name, v.node or "")):
-            now = "is" if voter in after.voters else "is no longer"
-            yield f"voter {voter.name} {now} {names.nodes.get(voter.node or NodeId(''), 'unbound')}"
+        yield from _voter_differences(old, after.voters)
         if isinstance(before, ClusterState):
             yield from _configuration(before, after)
         known_gone = before.gone if isinstance(before, ClusterState) else ()

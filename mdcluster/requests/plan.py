@@ -20,6 +20,7 @@ from mdcluster.core.model import (
     ForgetArray,
     HandOver,
     Life,
+    MemberState,
     NewMember,
     Outlook,
     Plan,
@@ -44,7 +45,32 @@ def in_words(changes: Sequence[Change], plan: Plan, names: Names) -> PlanData:
         known = {new.device: new.path for new in _new_members(change)}
         here = replace(names, paths={**known, **names.paths})
         told.append(_change(change, outlook, here))
-    return PlanData(names.writer, tuple(told), plan.waits)
+    first, last = plan.outlooks[0].before, plan.outlooks[-1].after
+    if not isinstance(last, ArrayState):
+        return PlanData(names.writer, tuple(told), plan.waits)
+    before = first if isinstance(first, ArrayState) else None
+    sync = _sync(last) if before is None or _sync(before) != _sync(last) else ""
+    return PlanData(names.writer, tuple(told), plan.waits, sync, tuple(_cut_off(before, last)))
+
+
+def _sync(state: ArrayState) -> str:
+    size = f"{state.size_sectors * SECTOR / (1 << 20):.0f} MiB"
+    if state.size_sectors * SECTOR >= 10 << 30:
+        size = f"{state.size_sectors * SECTOR / (1 << 30):.0f} GiB"
+    waiting = [m for m in state.members if m.state is MemberState.RECOVERING]
+    if state.degraded:
+        waiting += [m for m in state.members if m.state is MemberState.SPARE]
+    if waiting:
+        return (
+            "recover what it has missed" if all(m.by_bitmap for m in waiting) else f"recover {size}"
+        )
+    return f"resync {size}" if state.resync_sectors == 0 else ""
+
+
+def _cut_off(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
+    if before is not None and after.size_sectors < before.size_sectors:
+        end = f"{array_size_sectors(after) * SECTOR // 1024}K"
+        yield f"data beyond the first {end} of the array becomes inaccessible"
 
 
 def nothing(names: Names) -> PlanData:
@@ -55,15 +81,17 @@ def nothing(names: Names) -> PlanData:
 def taken_as_dead(node: str, names: Names) -> PlanData:
     """--fence-ack: no commit by itself, but all that waited for the fencing goes on."""
     goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
+    risk = "data may be corrupted if the node can still write"
     return PlanData(
         names.writer,
         (
             ChangePlan(
                 "FenceAck",
                 nodes=(NodePlan(names.writer, (f"declares {node} fenced, without checking",)),),
-                afterwards=(goes_on, "data may be corrupted if the node can still write"),
+                afterwards=(goes_on, risk),
             ),
         ),
+        risks=(risk,),
     )
 
 
@@ -243,9 +271,7 @@ def _afterwards(change: Change, outlook: Outlook, names: Names) -> Iterator[str]
 
 
 def _of_size(before: ArrayState, after: ArrayState) -> Iterator[str]:
-    if after.size_sectors < before.size_sectors:
-        end = f"{array_size_sectors(after) * SECTOR // 1024}K"
-        yield f"data beyond the first {end} of the array becomes inaccessible"
+    yield from _cut_off(before, after)
     if after.former_sectors is not None:
         what = "shown to applications" if after.size_sectors > before.size_sectors else "used by md"
         yield f"the new size is {what} after a second commit"

@@ -133,7 +133,7 @@ def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
         term=view.term,
         lease_ms_left=max(view.lease_until_ms - here.now_ms, 0) if writing else None,
         io_lease_ms_left=None if view.role == "spectator" else io_lease_ms,
-        quorum=_quorum(view),
+        quorum=quorum_of(view),
         nodes=tuple(_nodes(view, here)),
         waiting=waiting(view),
         version=version,
@@ -161,7 +161,7 @@ def alive(view: NodeView) -> frozenset[NodeId]:
     return view.up | {view.me.node}
 
 
-def _quorum(view: NodeView) -> Quorum:
+def quorum_of(view: NodeView) -> Quorum:
     """Of those who have a vote: not the lines of nodes that were never seen, once there is a
     cluster; its birth needs them all."""
     voters, there = view.cluster.voters, alive(view)
@@ -181,10 +181,15 @@ def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:
     there = alive(view)
     seen = sorted(names_of(view).items(), key=lambda pair: (pair[0] in there, pair[0]))
     nodes = {name: node for node, name in seen}  # of one name that which is here
+    # A voter may go by a new name or address before a commit says so.
+    current = {node: name for name, node in nodes.items() if node in there}
+    voters: dict[str, NodeId | None] = {}
     for voter in view.cluster.voters:
-        yield _node(view, here, voter.node or nodes.get(voter.name), voter.name)
+        name = current.get(voter.node, voter.name) if voter.node else voter.name
+        voters[name] = voters.get(name) or voter.node or nodes.get(name)
+    yield from (_node(view, here, node, name) for name, node in voters.items())
     others = {*here.links, *here.spectators, *(name for name in nodes if nodes[name] in there)}
-    for name in sorted(others - {voter.name for voter in view.cluster.voters}):
+    for name in sorted(others - voters.keys()):
         yield _node(view, here, nodes.get(name), name)
 
 

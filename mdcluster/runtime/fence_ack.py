@@ -50,7 +50,8 @@ def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
     answers = any(node in view.up and node not in view.suspects for node in nodes)
     # The writer tells followers of every node that it waits for as a suspect.
     if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
-        raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding; stop it first"))
+        cause = f"{name} is alive and responding; stop it first, or test fencing with --fence-drill"
+        raise RequestError(Reason(Code.CONFLICT, cause))
     if view.writer is None and view.role != views.WRITER:
         raise RequestError(
             Reason(Code.NO_WRITER, "there is no writer to accept --fence-ack; see --why")

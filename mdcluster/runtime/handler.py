@@ -10,11 +10,12 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from uuid import uuid4
 
 from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, Waited, Waiting
 from mdcluster.control.history import HistoryData
+from mdcluster.control.plan import PlanData
 from mdcluster.control.protocol import Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import ClusterStatus, LinkInfo, WhyData
@@ -96,6 +97,23 @@ PROGRESS_S: Final = 0.25
 """How often `wait` looks and tells."""
 
 
+_NODE_VERBS: Final = (
+    Verb.MEMBER_IO,
+    Verb.CHECKUP,
+    Verb.DIAGNOSTICS,
+    Verb.FENCE_DRILL,
+    Verb.SYNC_SPEED,
+)
+
+
+class NodeVerbHandler(Protocol):
+    """For the verbs that address daemons instead of the cluster's state."""
+
+    async def answer(self, args: Args, sink: ReplySink) -> None: ...
+
+    def plan(self, args: Args) -> PlanData: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Surroundings:
     """What the handler looks at beside the core.
@@ -122,6 +140,8 @@ class Surroundings:
 
 class Handler:
     """For one daemon; `handle` is what :class:`mdcluster.control.server.ControlServer` calls."""
+
+    node_verbs: NodeVerbHandler
 
     def __init__(
         self,
@@ -158,6 +178,8 @@ class Handler:
         verb, args = Verb(request.verb), parse_args(request)
         if request.dry_run:
             await self._foresee(verb, args, sink)
+        elif verb in _NODE_VERBS and not isinstance(args, ChangeArgs):
+            await self.node_verbs.answer(args, sink)
         elif isinstance(args, ArrayArgs):
             await self._about_array(verb, args, sink)
         elif isinstance(args, HistoryArgs):
@@ -451,6 +473,8 @@ class Handler:
         try:
             if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
                 sink.done(await confirm_fencing(args.node, self._view, self._runtime.feed))
+            elif verb in _NODE_VERBS:
+                await self.node_verbs.answer(args, sink)
             elif isinstance(args, ShutdownArgs) and (shutdown := self._around.shutdown):
                 await self._shut_down(shutdown, sink)
             elif isinstance(args, ContinueArgs):
@@ -634,6 +658,8 @@ class Handler:
         wishes: tuple[Wish, ...] = ()
         if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
             told = plan.taken_as_dead(dead_nodes(args.node, self._view())[1], self.names())
+        elif verb in _NODE_VERBS:
+            told = self.node_verbs.plan(args)
         elif isinstance(args, ContinueArgs):
             told = await Survivor(self._view(), self._around.registry, args).plan()
         elif isinstance(args, ShutdownArgs) and self._around.shutdown:

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from mdcluster.control.errors import ProtocolError
 from mdcluster.control.history import NAME_MAX, PAGE_MAX, TEXT_MAX, HistoryData, HistoryEntry
+from mdcluster.control.kinds import details
 from mdcluster.control.shape import build, plain
 from mdcluster.files import read_bounded
 
@@ -127,10 +128,7 @@ class History:
 
 def _text(fields: dict[str, Any]) -> str:
     """What it says beside the fields of their own."""
-    what = fields.get("what")
-    if what is not None:
-        return str(what)
-    return " ".join(f"{key}={value}" for key, value in fields.items() if key not in _LEFT_OUT)
+    return details({key: value for key, value in fields.items() if key not in _LEFT_OUT})
 
 
 def _read(path: Path) -> Iterator[HistoryEntry]:

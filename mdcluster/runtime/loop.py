@@ -57,6 +57,7 @@ from mdcluster.runtime.inbox import Inbox
 from mdcluster.runtime.inquiry import Inquiry, Request, ShutdownRequest, WhyReply, WhyRequest
 from mdcluster.runtime.lane import Journal, Lane
 from mdcluster.runtime.ports import Core, Feeder, PeerMesh
+from mdcluster.runtime.remote import CallReply, CallRequest, RemoteCalls
 from mdcluster.runtime.store import StartRecord
 from mdcluster.wire.codec import Codec
 from mdcluster.wire.errors import LevelError, WireError
@@ -68,7 +69,7 @@ PENDING_MAX = 8192
 ASKERS_MAX = 1024
 NEVER_MS = 1 << 62
 
-WIRE_CLASSES = (*MESSAGES, WhyRequest, WhyReply, ShutdownRequest)
+WIRE_CLASSES = (*MESSAGES, WhyRequest, WhyReply, ShutdownRequest, CallRequest, CallReply)
 CODEC = Codec(WIRE_CLASSES)
 
 TOO_MUCH = "too many changes in one request; split it into several; nothing was changed"
@@ -144,6 +145,8 @@ class Runtime:
         self._executor: EffectStarter | None = None
         self._inbox = Inbox(self._deliver)
         self.inquiry = Inquiry(self._send_inquiry)
+        self.remote = RemoteCalls(me.node, self._send_inquiry)
+        self._silent_until_ms = 0
         self._pending: deque[Event] = deque()
         self._stepping = True  # not before `start`
         self._timer = CoreTimer(clock_ms, self._on_timer)
@@ -197,6 +200,13 @@ class Runtime:
     def remember(self, record: StartRecord) -> None:
         """Persist what the core knows nothing of."""
         self._lane.remember(record)
+
+    def fall_silent(self, seconds: float) -> None:
+        """Drop the core's messages from and to other nodes, for a fence drill."""
+        self._silent_until_ms = self._clock_ms() + round(seconds * 1000)
+
+    def _is_silent(self) -> bool:
+        return bool(self._silent_until_ms) and self._clock_ms() < self._silent_until_ms
 
     def broken(self, error: BaseException) -> None:
         """Something that must work does not: shut the gate, end the node."""
@@ -262,6 +272,7 @@ class Runtime:
     def peer_down(self, node: str) -> None:
         self._inbox.flush(node)
         self.lives.pop(node, None)
+        self.remote.disconnected(NodeId(node))
         self.feed(PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
@@ -279,10 +290,14 @@ class Runtime:
             return
         if isinstance(message, Request | WhyReply):
             self.inquiry.receive(life.node, message)
-        else:
+        elif isinstance(message, CallRequest | CallReply):
+            self.remote.receive(life.node, message)
+        elif not self._is_silent():
             self.feed(Received(life, message))  # type: ignore[arg-type]
 
-    def _send_inquiry(self, node: NodeId, message: Request | WhyReply) -> bool:
+    def _send_inquiry(
+        self, node: NodeId, message: Request | WhyReply | CallRequest | CallReply
+    ) -> bool:
         level = self._levels.get(node, 0)
         if self._mesh is None or level < message.SINCE:
             return False
@@ -343,7 +358,7 @@ class Runtime:
                 self._encoded = (key, _encode(*key))
             except LevelError:
                 return  # an older peer could not read it
-        if self._mesh is not None:
+        if self._mesh is not None and not self._is_silent():
             self._mesh.send(effect.to, self._encoded[1])
 
     def _apply(self, effect: Apply) -> None:

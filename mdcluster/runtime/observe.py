@@ -39,6 +39,7 @@ _LOUD = frozenset(
         "apply_failed",
         "array_kept",
         "array_not_running",
+        "drill_started",
         "fence_run",
         "fence_started",
         "member_failed",

@@ -39,7 +39,8 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         spare = cluster.image("spare", IMAGE_MIB)
         follower = next(d for d in cluster.living if d is not cluster.writer())
         words = ["--create", "/dev/md/r", "-l1", "-n2", *map(str, images), "--dry-run"]
-        code, out, err = said(follower, *words)
+        assert said(follower, *words) == (0, "Would create /dev/md/r and resync 8 MiB.\n", "")
+        code, out, err = said(follower, *words, "-v")
         assert (code, err) == (0, "")
         assert "new array r: raid1, 2 raid devices" in out
         for name in ("a", "b", "c"):
@@ -49,7 +50,7 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         cluster.create("r", images)
         before = cluster.until_in_sync("r")
         noted = [superblock(image) for image in images]
-        code, out, _ = said(follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run")
+        code, out, _ = said(follower, "/dev/md/r", "--fail", str(images[1]), "--dry-run", "-v")
         assert code == 0
         assert f"entry : {images[1]} ({before.members[1].uuid}): in sync, role 1 -> faulty" in out
         assert out.count("keep its failed writes blocked") == 3
@@ -57,13 +58,17 @@ def test_nothing_is_changed_and_all_is_told(tmp_path: Path, said: Said) -> None:
         (result,) = json.loads(out)["results"]
         assert (code, result["state"]) == (0, "planned")
         assert [one["node"] for one in result["plan"]["changes"][0]["nodes"]][1:] == ["a", "b", "c"]
-        code, out, _ = said(follower, "--stop", "/dev/md/r", "--dry-run")
+        code, out, _ = said(follower, "--stop", "/dev/md/r", "--dry-run", "-v")
         assert code == 0 and "first : b: stops the array" in out
-        code, out, _ = said(follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run")
+        code, out, _ = said(follower, "--grow", "/dev/md/r", "--size", "4M", "--dry-run", "-v")
         assert code == 0 and "c: md: use 8192K of each member, expose 4096K of it" in out
-        assert "data beyond the first 4096K of the array becomes inaccessible" in out
-        code, out, _ = said(follower, "--transfer", follower.name, "--dry-run")
+        assert "Warning: data beyond the first 4096K of the array becomes inaccessible" in out
+        code, out, _ = said(follower, "--transfer", follower.name, "--dry-run", "-v")
         assert f"writer: {cluster.writer().name} -> {follower.name}" in out
+        old = str(images[1])
+        swap = ["/dev/md/r", "--fail", old, "--remove", old, "--add", str(spare), "--dry-run"]
+        out = said(follower, *swap)[1]
+        assert out == f"Would fail {old}, remove {old}, add {spare} and recover 8 MiB.\n"
         assert cluster.detail("r") == before
         assert [superblock(image) for image in images] == noted
         assert not spare.read_bytes().strip(b"\0")

@@ -145,13 +145,13 @@ def test_a_damaged_journal_is_refused_and_left_alone(tmp_path: Path) -> None:
         assert journal.read_bytes() == bytes(data)
 
 
-def test_check_prints_the_proof_and_starts_nothing(tmp_path: Path) -> None:
+def test_check_gives_a_verdict_and_starts_nothing(tmp_path: Path) -> None:
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
         done = subprocess.run(
             daemon.command("--check"), capture_output=True, text=True, timeout=LIMIT_S, check=True
         )
-        assert "single writer" in done.stdout
+        assert done.stdout.endswith("Verdict: mdclusterd can start.\n")
         assert not done.stderr
         with daemon.clusterips.open("a") as file:
             file.write(f"nowhere.invalid:7000 z\n{socket.gethostname()}:7001 y\n")

@@ -60,7 +60,7 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         asked, refused = entries(other, capsys, "r")[-2:]
         assert (asked["event"], refused["event"]) == ("asked", "refused")
         assert asked["by"] == refused["by"] == ME
-        assert images[1] in asked["text"] and "why=" in refused["text"]
+        assert images[1] in asked["text"] and "last" in refused["text"]
 
         before = entries(follower, capsys)
         follower.kill()

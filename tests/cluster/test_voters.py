@@ -4,7 +4,10 @@ import shutil
 import signal
 from pathlib import Path
 
+import pytest
+
 from mdcluster.control.verbs import NodeArgs, Verb
+from tests.cluster.harness import free_ports
 from tests.cluster.proof import ProofCluster
 from tests.cluster.test_still import writes
 
@@ -93,3 +96,26 @@ def test_the_last_but_one_voter_goes(tmp_path: Path) -> None:
         cluster.until(lambda: cluster["a"].status().quorum.voters == 1, "one voter")
         assert cluster["b"].stop() == 0
         assert cluster.writer() is cluster["a"]
+
+
+@pytest.mark.parametrize("moved", [1, 3])
+def test_nodes_without_names_change_their_addresses(tmp_path, moved):
+    with ProofCluster(tmp_path) as cluster:
+
+        def start(ports):
+            for daemon, port in zip(cluster.daemons.values(), ports, strict=False):
+                daemon.name = f"127.0.0.1:{port}"
+            cluster.daemons = {daemon.name: daemon for daemon in cluster.daemons.values()}
+            cluster.clusterips.write_text("\n".join(cluster.daemons))
+            cluster.start_all()
+
+        start(free_ports(3))
+        assert [daemon.stop() for daemon in cluster.living] == [0, 0, 0]
+        start(free_ports(moved))
+        for daemon in cluster.living:
+            cluster.until(
+                lambda d=daemon: (
+                    sorted(n.name for n in d.status().nodes) == sorted(cluster.daemons)
+                ),
+                "each node is listed once, by its new address",
+            )

@@ -1,11 +1,13 @@
 """mdcadm --wait-ready and [policy] degraded_wait_ms, through a cold start."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from mdcluster.tools.mdcadm import main
 from tests.cluster.proof import ProofCluster
+from tests.cluster.test_fencing import mdcadm as run_mdcadm
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -46,3 +48,24 @@ def test_a_cold_start_with_a_late_node_and_a_late_member(tmp_path, capsys):
 @pytest.mark.parametrize("words", [[], ["r", "--timeout=soon"], ["r", "--dry-run"]])
 def test_usage_errors(words, tmp_path):
     assert main(["--wait-ready", *words, f"--socket={tmp_path}/none"]) == 2
+
+
+def test_an_activation_at_boot_waits_for_the_daemon_and_a_quorum(tmp_path):
+    with ProofCluster(tmp_path) as cluster:
+        cluster.start_all()
+        a, b = cluster["a"], cluster["b"]
+        cluster.create("r", [cluster.image(f"m{leg}", 13) for leg in range(2)])
+        assert run_mdcadm(a, "--exclusive", "r").returncode == 0
+        assert "active on a" in run_mdcadm(b, "--activate", "r", "--timeout=infinity").stderr
+        for daemon in cluster.living:
+            daemon.kill()
+        late = run_mdcadm(a, "--activate", "r", "--timeout=0")
+        assert late.returncode == 1 and "timed out: no daemon" in late.stderr
+        with ThreadPoolExecutor() as pool:
+            activation = pool.submit(run_mdcadm, a, "--activate", "r", "--timeout=infinity")
+            a.start()
+            a.until("daemon_started")
+            assert not activation.done()
+            b.start()
+            assert activation.result().returncode == 0, activation.result().stderr
+        assert cluster.detail("r", a).running == ("a",)

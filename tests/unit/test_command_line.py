@@ -50,7 +50,7 @@ def test_two_voters_are_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert check(tmp_path, LOCAL.replace(" c", " c spectator")) == 0
     said = capsys.readouterr()
     assert "warning: clusterips has two voters" in said.err
-    assert "warning" not in said.out
+    assert said.out.endswith("Verdict: mdclusterd can start; 1 warning to act on.\n")
 
 
 @pytest.mark.parametrize("there", [True, False])

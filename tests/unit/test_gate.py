@@ -152,6 +152,7 @@ WRITERS = {
     "daemon/sandbox_files.py": "configuration and empty disk images of a new sandbox",
     "tools/inspection/extract.py": "a new image file, never an existing path",
     "tools/live/monitor.py": "the pid file, and /dev/null, of --monitor --daemonise",
+    "tools/support_bundle.py": "a new archive, never an existing path",
     "tools/pages.py": "the pages and completions of a checkout, made anew",
     "tools/output.py": "/dev/null in place of a closed stdout",
 }

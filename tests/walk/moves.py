@@ -13,7 +13,8 @@ from tests.cluster.images import SECTOR_BYTES
 from tests.walk.arrays import SIZES_BYTES
 
 EXCLUDED = {
-    Verb.FENCE_ACK: "a dead embedded node is fenced by its lock; confirming a live one is unsafe"
+    Verb.FENCE_ACK: "a dead embedded node is fenced by its lock; confirming a live one is unsafe",
+    Verb.FENCE_DRILL: "nothing here can fence a process that lives; the walk freezes nodes instead",
 }
 ANYWAY = 0.05
 """The weight of a move that makes no sense now, and should be refused."""
@@ -151,6 +152,8 @@ def cluster(view):
     nodes, voters = view.nodes, view.nodes.topology.voters
     yield Move(0.7, view.node, Verb.TRANSFER, {"node": view.rng.choice(list(nodes.daemons))})
     yield Move(0.2, view.node, Verb.RELOAD, {})
+    speed = {"speed_max_kib": view.rng.choice((None, 0, 20_000))}
+    yield Move(0.3, view.node, Verb.SYNC_SPEED, speed)
     if nodes.replaced:
         yield Move(10, view.node, Verb.ADMIT, {"node": nodes.replaced})
     dead = [name for name in voters if name not in nodes.started]

@@ -28,7 +28,7 @@ _ON_DEVICES: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-su
 """Actions of misc mode on members."""
 _REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
-    "wait-ready",
+    *("wait-ready", "doctor", "report"),
 }
 ON_ARRAYS: Final = {
     *("detail", "stop", "run", "readonly", "readwrite", "rejoin"),
@@ -108,6 +108,10 @@ def _changes(command: Command, actions: set[str]) -> bool:
 def _check_misc(command: Command) -> None:
     action, device = command.steps[-1].action, command.steps[-1].device
     _check_misc_options(command, action)
+    if action == "report" and not device:
+        raise UsageError("--report needs the name of a new file, such as report.tar.gz")
+    if action == "sync-speed":
+        values.speed_kib(command.given[action])
     if action in MISC_ACTIONS and not device:
         if action in ("examine", "adopt") and not command.has("scan"):
             raise UsageError(f"No devices to {action}")
@@ -145,7 +149,7 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("metadata", _ON_DEVICES),
         ("name", ("adopt", "split", "update-subarray")),
         ("sparc2.2", ("examine",)),
-        ("timeout", ("wait-ready",)),
+        ("timeout", ("wait-ready", "activate")),
         ("migrate", ("activate",)),
         ("run-after-wait", ("activate",)),
         ("keep", ("resolve-fork",)),

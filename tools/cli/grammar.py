@@ -21,7 +21,7 @@ from mdcluster.tools.cli.command import (
     Step,
 )
 from mdcluster.tools.cli.options import Kind, Mode, Option, Standing
-from mdcluster.tools.cli.table import OPTIONS, SYNONYMS, by_letter
+from mdcluster.tools.cli.table import OPTIONS, OWN_BY_RELEASE, SYNONYMS, by_letter
 from mdcluster.tools.cli.values import UsageError
 
 WORDS_MAX: Final = 4096
@@ -265,8 +265,8 @@ class _Parser:
 def _find_long(name: str) -> Option:
     """By its full name or, as getopt_long does, by a beginning that only one has.
 
-    What only one option of mdadm begins with is that one, whatever options of our own do: so
-    shortened options in scripts keep their meaning.
+    mdadm's options come first, then ours in the order of their releases, so that shortened options
+    in scripts keep their meaning.
     """
     name = SYNONYMS.get(name, name)
     if name in OPTIONS:
@@ -274,8 +274,10 @@ def _find_long(name: str) -> Option:
     known = (*OPTIONS, *SYNONYMS)
     begun = sorted({SYNONYMS.get(full, full) for full in known if name and full.startswith(name)})
     theirs = [full for full in begun if OPTIONS[full].standing is not Standing.OWN]
-    if len(begun) == 1 or len(theirs) == 1:
-        return OPTIONS[(theirs or begun)[0]]
+    ours = ([full for full in begun if full in added.split()] for added in OWN_BY_RELEASE)
+    oldest = next(filter(None, (theirs, *ours)), begun)
+    if len(oldest) == 1:
+        return OPTIONS[oldest[0]]
     if begun:
         raise UsageError(
             f"option --{name} is ambiguous: {', '.join(f'--{full}' for full in begun)}"

@@ -35,13 +35,13 @@ _RAID5: Final = "journals are for raid4, raid5 and raid6, which nodes cannot sha
 _MODES: Final = (
     Option("create", "create a new array", kind=Kind.MODE, forces=Mode.CREATE, letter="C",
            standing=_CLUSTER,
-           why="always an array of the cluster. It replaces a stopped array of the same name if "
+           why="the array belongs to the cluster. It replaces a stopped array of its name if "
            "it reuses one of that array's members, or if the policy is stop = node (--run, or "
            "answer yes); members of any other array of the cluster need --zero-superblock "
            "first. It erases the signatures that you confirm"),
     Option("assemble", "start an existing array", kind=Kind.MODE, forces=Mode.ASSEMBLE,
            letter="A", standing=_CLUSTER,
-           why="it keeps the name that it has in the cluster. If members are listed, the other "
+           why="the array keeps its name in the cluster. If members are listed, the other "
            "members with data are not used (this needs --run, and marks them faulty); spares"
            " stay in the array"),
     Option("build", "build an array without superblocks", kind=Kind.MODE, forces=Mode.BUILD,
@@ -66,7 +66,7 @@ _MODES: Final = (
 _REPORTS: Final = (
     Option("detail", "print details of an array", kind=Kind.ACTION, forces=Mode.MISC, letter="D",
            standing=_CLUSTER,
-           why="also works on a stopped array, with exit code 0 (2 with --test)"),
+           why="it also works on a stopped array, with exit code 0 (2 with --test)"),
     Option("examine", "print the superblock on a member", kind=Kind.ACTION, forces=Mode.MISC,
            letter="E", standing=_DIFFERS,
            why="a partition table is not printed; "
@@ -86,7 +86,7 @@ _REPORTS: Final = (
            letter="W", modes=_MISC, standing=_CLUSTER),
     Option("wait-clean", "wait until an array is marked clean", kind=Kind.ACTION,
            sets=Mode.MISC, modes=_MISC,
-           why="returns at once, as for native metadata: the bitmaps track pending writes"),
+           why="it returns at once, as for native metadata: bitmaps track pending writes"),
     Option("udev-rules", "print udev rules for POLICY lines", "[FILE]", kind=Kind.ACTION,
            sets=Mode.MISC, modes=_MISC, standing=_REFUSED,
            why="POLICY lines do not apply to cluster members"),
@@ -110,28 +110,35 @@ _OWN_REPORTS: Final = (
            "redrawing"),
     Option("history", "print past events, oldest first", kind=Kind.SCOPED,
            forces=Mode.MISC, standing=_OWN,
-           why="as recorded by the local node, with the user who requested each change"),
+           why="they come from this node's record, and name the user who requested a change"),
     Option("kinds", "only these kinds of events", "KIND,...", modes=_MISC, standing=_OWN),
     Option("wait-ready", "wait until arrays are usable on this node", kind=Kind.ACTION,
            forces=Mode.MISC, standing=_OWN,
-           why="it prints what it waits for and changes nothing; exit code 1 at the timeout"),
-    Option("timeout", "limit for --wait-ready (default 90), or infinity", "SECONDS", modes=_MISC,
-           standing=_OWN),
+           why="it prints what it waits for and changes nothing; it exits with 1 at the timeout"),
+    Option("timeout", "limit for --wait-ready (default 90) or --activate; or infinity", "SECONDS",
+           modes=_MISC, standing=_OWN,
+           why="with a limit, --activate also waits for the daemon, a quorum and the members"),
+    Option("doctor", "check the configuration of all nodes, and give a verdict", kind=Kind.LONE,
+           forces=Mode.MISC, standing=_OWN,
+           why="it exits with 1 for warnings, 2 for errors, and 4 without a daemon"),
+    Option("report", "write a support bundle from all nodes to a .tar.gz file", kind=Kind.ACTION,
+           forces=Mode.MISC, standing=_OWN,
+           why="it has no secret keys or passwords. The exit code is 1 if a node is missing"),
     Option("test-fencing", "check that the fence agent sees every running node",
            kind=Kind.LONE, forces=Mode.MISC, standing=_OWN,
-           why="it only asks for the power status; exit code 1 if a node could not be fenced"),
+           why="it only asks for the power status, and exits with 1 if a node cannot be fenced"),
     Option("check-timing", "print the proof that the timings are safe", kind=Kind.LONE,
            forces=Mode.MISC, standing=_OWN),
 )
 
 _OWN_CHANGES: Final = (
-    Option("reload", "reload clusterips, [resync] and [timing]", kind=Kind.LONE,
+    Option("reload", "reload this node's configuration", kind=Kind.LONE,
            forces=Mode.MISC, standing=_OWN,
            why="--force revokes the key of a writer that keeps its role, and may then fence this "
            "node"),
     Option("shutdown", "stop the daemons of all nodes cleanly", kind=Kind.LONE, forces=Mode.MISC,
            standing=_OWN,
-           why="refused while any node has an array open; the arrays start again with the daemons"),
+           why="it is refused while an array is open; the arrays start again with the daemons"),
     Option("adopt", "convert a stopped mdadm array; list all active members", kind=Kind.ACTION,
            forces=Mode.MISC, standing=_OWN,
            why="--force takes over the array of a lost cluster: data is corrupted if any of its "
@@ -147,7 +154,7 @@ _OWN_CHANGES: Final = (
            why="--assemble then starts the array on the other nodes"),
     Option("activate", "start an exclusive array on this node", kind=Kind.ACTION,
            forces=Mode.MISC, standing=_OWN,
-           why="refused while another node has it; waits for fencing if that node is dead"),
+           why="it is refused while another node has the array, and waits if that node is dead"),
     Option("migrate", "with --activate: as a second node, for a live migration", modes=_MISC,
            sets=Mode.MISC, standing=_OWN,
            why="both nodes can write until one runs --deactivate: never use it for a mount"),
@@ -155,7 +162,7 @@ _OWN_CHANGES: Final = (
            "members", modes=(*_ASSEMBLE, *_MISC), sets=Mode.MISC, standing=_OWN,
            why="the wait is degraded_wait_ms of mdcluster.toml"),
     Option("deactivate", "stop an exclusive array on this node", kind=Kind.ACTION,
-           forces=Mode.MISC, standing=_OWN, why="refused while it is mounted or open"),
+           forces=Mode.MISC, standing=_OWN, why="it is refused while the array is open"),
     Option("split", "make a raid1 member a snapshot: ARRAY --name=SNAP [MEMBER]",
            kind=Kind.ACTION, forces=Mode.MISC, standing=_OWN),
     Option("rejoin", "end a snapshot and resync its member into the array",
@@ -180,13 +187,20 @@ _OWN_CHANGES: Final = (
            why="the directory has keys.psk, or ca-cert.pem, server-cert.pem and server-key.pem"),
     Option("scheduled-check", "on the writer, check the arrays that are due, one at a time",
            kind=Kind.LONE, forces=Mode.MISC, standing=_OWN,
-           why="other nodes do nothing; exit code 1 if an array was due and could not be checked"),
+           why="other nodes do nothing. It exits with 1 if a due array could not be checked"),
     Option("older-than", "a check is due after this many days (default 25)", "DAYS", modes=_MISC,
            standing=_OWN),
     Option("transfer", "make NODE the writer", "NODE", kind=Kind.NODE, forces=Mode.MISC,
            standing=_OWN),
     Option("fence-ack", "declare NODE fenced; data may be corrupted if it can still write", "NODE",
            kind=Kind.NODE, forces=Mode.MISC, standing=_OWN),
+    Option("fence-drill", "make NODE fall silent, and wait until it is fenced", "NODE",
+           kind=Kind.NODE, forces=Mode.MISC, standing=_OWN,
+           why="NODE loses its power or its disks, as in a real failure"),
+    Option("sync-speed", "limit resyncs and checks to SIZE a second; or max, or default", "SIZE",
+           kind=Kind.LONE, forces=Mode.MISC, standing=_OWN,
+           why="it overrides [resync] speed_max_kib on each voter until its daemon is reloaded or "
+           "restarted"),
     Option("continue-without", "two nodes, no witness: go on alone; NODE must be powered off",
            "NODE", kind=Kind.NODE, forces=Mode.MISC, standing=_OWN),
     Option("init-quorum-disk", "format a device or file as the cluster's witness",
@@ -198,7 +212,7 @@ _OWN_CHANGES: Final = (
 _CHANGES: Final = (
     Option("stop", "stop an array; see --local", kind=Kind.ACTION, sets=Mode.MISC, letter="S",
            modes=(*_MISC, *_MANAGE), standing=_CLUSTER,
-           why="with --scan: all arrays of the cluster"),
+           why="with --scan it stops all arrays of the cluster"),
     Option("local", "stop or assemble on this node only", kind=Kind.ANY, standing=_OWN),
     Option("all-nodes", "stop or assemble on all nodes (the default unless the policy says node)",
            kind=Kind.ANY, standing=_OWN),
@@ -207,7 +221,7 @@ _CHANGES: Final = (
            modes=(*_MADE, *_ASSEMBLE, *_MANAGE, *_MISC, *_INCREMENTAL)),
     Option("readonly", "make an array read-only", kind=Kind.ACTION, sets=Mode.MISC, letter="o",
            modes=(*_CREATE, *_ASSEMBLE, *_MANAGE, *_MISC), standing=_CLUSTER,
-           why="refused while any node has the array open; lasts until --readwrite or --stop",
+           why="it is refused while the array is open, and lasts until --readwrite or --stop",
            refused={Mode.CREATE: "the initial resync must write; set the array read-only "
            "afterwards"}),
     Option("readwrite", "make an array writable", kind=Kind.ACTION, sets=Mode.MISC, letter="w",
@@ -217,7 +231,7 @@ _CHANGES: Final = (
            why="frozen is refused: use --pause"),
     Option("zero-superblock", "erase the superblock on a device", kind=Kind.ACTION, sets=Mode.MISC,
            modes=_MISC, standing=_CLUSTER,
-           why="refused for a member of a running array: --remove it or --stop the array first. "
+           why="a member of a running array is refused: --remove it or --stop the array first. "
            "Erasing the last copy of any data destroys the array. A member of another cluster "
            "needs --force"),
     Option("kill-subarray", "delete array N from a container", "N", kind=Kind.ACTION,
@@ -235,10 +249,10 @@ _MEMBERS: Final = (
            why="the cluster keeps no map: its state is in the daemon"),
     Option("fail", "mark the listed devices faulty", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=(*_MANAGE, *_INCREMENTAL), letter="f", also=("set-faulty",), standing=_CLUSTER,
-           why="also accepts detached, or set-A, set-B, ... for one copy of a raid10"),
+           why="it also accepts detached, or set-A, set-B, ... for one copy of a raid10"),
     Option("remove", "remove the listed devices", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=(*_MANAGE, *_INCREMENTAL), letter="r", standing=_CLUSTER,
-           why="also accepts faulty, detached, or set-A, ... after --fail of that set"),
+           why="it also accepts faulty, detached, or set-A, ... after --fail of that set"),
     Option("add", "add the listed devices", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=(*_MANAGE, *_GROW), letter="a", standing=_CLUSTER,
            why="a recent member is re-added if possible; a device that appears to hold another "
@@ -247,7 +261,8 @@ _MEMBERS: Final = (
            modes=_MANAGE, standing=_CLUSTER, why="a spare takes a vacant role at once"),
     Option("re-add", "re-add failed or removed members", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=_MANAGE, standing=_CLUSTER,
-           why="also accepts missing or faulty. Needs a vacant role (in a raid10, exactly one); "
+           why="it also accepts missing or faulty, and needs a vacant role (in a raid10, exactly "
+           "one); "
            "only the writes that the member missed are copied"),
     Option("replace", "replace the listed devices with spares", kind=Kind.MEMBER,
            sets=Mode.MANAGE, modes=_MANAGE, standing=_CLUSTER),
@@ -260,7 +275,7 @@ _MEMBERS: Final = (
            why="each node finds and verifies a new member automatically"),
     Option("write-mostly", "avoid reading from the listed devices", letter="W",
            modes=(*_MADE, *_MANAGE), standing=_DIFFERS,
-           why="raid1 only; the flag is kept by the cluster, not in the superblock"),
+           why="this works for raid1 only. The cluster keeps the flag, not the superblock"),
     Option("failfast", "fail I/O without retries", modes=(*_CREATE, *_MANAGE), standing=_REFUSED,
            why="all nodes must agree on which errors fail a member; set the write deadline in "
            "mdcluster.toml"),
@@ -272,11 +287,11 @@ _SHAPES: Final = (
     Option("level", "raid1 or raid10", "LEVEL", modes=_SHAPE, letter="l", standing=_DIFFERS,
            why="only mirrors can be shared by nodes; --grow takes only the present level"),
     Option("raid-devices", "number of active devices", "N", modes=_SHAPE, letter="n",
-           also=("raid-disks",), standing=_CLUSTER, why="cannot be changed for raid10"),
+           also=("raid-disks",), standing=_CLUSTER, why="it cannot be changed for raid10"),
     Option("spare-devices", "number of spares", "N", modes=_CREATE, letter="x",
            also=("spare-disks",)),
     Option("chunk", "chunk size of raid10, in KiB or with K, M", "SIZE", modes=_SHAPE, letter="c",
-           also=("rounding",), standing=_DIFFERS, why="a power of two",
+           also=("rounding",), standing=_DIFFERS, why="it must be a power of two",
            refused={Mode.GROW: "changing the chunk size would require moving data"}),
     Option("layout", "layout of raid10: n2, n3, ...", "LAYOUT", modes=_SHAPE, letter="p",
            also=("parity",), standing=_DIFFERS,
@@ -319,7 +334,7 @@ _SHAPES: Final = (
     Option("nodes", "number of nodes with a bitmap", "N", modes=(*_CREATE, *_ASSEMBLE, *_GROW),
            standing=_IGNORED, why="a new array has room for 32 nodes; --create refuses more"),
     Option("home-cluster", "name of the cluster", "NAME", modes=(*_CREATE, *_ASSEMBLE),
-           standing=_DIFFERS, why="must match the daemon's cluster name"),
+           standing=_DIFFERS, why="it must match the daemon's cluster name"),
     Option("backup-file", "backup file for a reshape", "FILE", modes=(*_GROW, *_ASSEMBLE),
            standing=_IGNORED, why=_NO_BACKUP),
     Option("invalid-backup", "continue although the backup file is invalid", modes=_ASSEMBLE,
@@ -335,18 +350,18 @@ _WHICH: Final = (
            modes=(*_CREATE, *_ASSEMBLE, *_MISC, *_INCREMENTAL), standing=_DIFFERS,
            why="other versions are refused, except with --examine"),
     Option("name", "name of the array", "NAME", letter="N", modes=(*_CREATE, *_ASSEMBLE, *_MISC),
-           standing=_DIFFERS, why="stored in the superblocks; letters, digits and _ . + - only"),
+           standing=_DIFFERS, why="it may have only letters, digits and _ . + -"),
     Option("uuid", "UUID of the array", "UUID", modes=(*_CREATE, *_ASSEMBLE), letter="u",
            standing=_DIFFERS,
            why="--assemble needs the name that the array has in the cluster, or --scan"),
     Option("super-minor", "minor number in a 0.90 superblock", "N", modes=_ASSEMBLE, letter="m",
            standing=_REFUSED, why="only 0.90 superblocks have one: use --uuid or --name"),
-    Option("scan", "all arrays", letter="s", modes=(*_ASSEMBLE, *_MISC, *_MONITOR, *_INCREMENTAL),
-           standing=_DIFFERS,
-           why="of the cluster: run mdadm for this host's own; --examine --scan lists both"),
-    Option("config", "configuration file", "FILE", letter="c",
+    Option("scan", "act on all arrays of the cluster", letter="s",
+           modes=(*_ASSEMBLE, *_MISC, *_MONITOR, *_INCREMENTAL), standing=_DIFFERS,
+           why="for this host's own arrays, run mdadm; --examine --scan lists both kinds"),
+    Option("config", "configuration file, or a directory of *.conf files", "FILE", letter="c",
            modes=(*_ASSEMBLE, *_MISC, *_MONITOR, *_INCREMENTAL, *_CREATE), standing=_DIFFERS,
-           why="or a directory of *.conf files. With --assemble its ARRAY (UUID=, name=, "
+           why="with --assemble its ARRAY (UUID=, name=, "
            "devices=) and DEVICE lines select arrays and members; the default mdadm.conf "
            "need not list the cluster's arrays. An array that is named and has no line in FILE "
            "starts with a warning. A file that is needed and cannot be read is "
@@ -355,7 +370,7 @@ _WHICH: Final = (
            also=("daemonize",)),
     Option("force", "override safety checks; data can be lost", letter="f",
            modes=(*_SHAPE, *_ASSEMBLE, *_MISC, *_MANAGE), standing=_DIFFERS,
-           why="also overwrites a disk that holds other data, with --create or --add; never a "
+           why="with --create or --add it overwrites a disk that holds other data, but never a "
            "member of another array of the cluster"),
     Option("update", "change a field of the superblocks", "FIELD", letter="U",
            modes=(*_ASSEMBLE, *_MISC, *_MANAGE), standing=_REFUSED,
@@ -371,17 +386,18 @@ _WHICH: Final = (
            standing=_REFUSED, why="it belongs to --incremental"),
     Option("test", "report the array's or cluster's state in the exit code", letter="t",
            modes=(*_MISC, *_MANAGE, *_MONITOR),
-           why="with --manage, 2 if no member was changed; with --monitor, send a test alert"),
+           why="with --manage, the code is 2 if no member was changed. With --monitor, it sends "
+           "a test alert"),
     Option("sparc2.2", "read superblocks of an old sparc kernel", modes=_MISC,
            standing=_REFUSED, why="only 0.90 superblocks have that fault"),
 )
 
 _MONITORING: Final = (
-    Option("mail", "mail address for alerts", "ADDRESS", modes=_MONITOR, letter="m",
-           standing=_DIFFERS, why="only on the writer's node, unless --everywhere is given"),
-    Option("program", "program to run for each event", "PROGRAM", modes=_MONITOR, letter="p",
+    Option("mail", "send alerts to this mail address", "ADDRESS", modes=_MONITOR, letter="m",
+           standing=_DIFFERS, why="only the writer's node does so, unless --everywhere is given"),
+    Option("program", "run this program for each event", "PROGRAM", modes=_MONITOR, letter="p",
            also=("alert",), standing=_DIFFERS,
-           why="only on the writer's node, unless --everywhere is given"),
+           why="only the writer's node does so, unless --everywhere is given"),
     Option("increment", "percentage between RebuildNN events", "N", modes=_MONITOR, letter="r"),
     Option("delay", "polling interval in seconds", "SECONDS", letter="d",
            modes=(*_MONITOR, *_SHAPE), standing=_DIFFERS,
@@ -389,7 +405,7 @@ _MONITORING: Final = (
     Option("oneshot", "check once and exit", modes=_MONITOR, letter="1"),
     Option("pid-file", "file for the process id", "FILE", modes=_MONITOR, letter="i"),
     Option("syslog", "also report events to syslog", modes=_MONITOR, letter="y", standing=_DIFFERS,
-           why="only on the writer's node, unless --everywhere is given"),
+           why="only the writer's node does so, unless --everywhere is given"),
     Option("everywhere", "send alerts from every node, not only the writer",
            modes=_MONITOR, standing=_OWN),
     Option("no-sharing", "do not move spares between arrays", forces=Mode.MONITOR,
@@ -405,21 +421,21 @@ _ANYWHERE: Final = (
            standing=_IGNORED, why="devices have the names that the daemon found them by"),
     Option("homehost", "host prefix for a new array's name", "NAME", kind=Kind.ANY,
            standing=_DIFFERS,
-           why="none by default: a cluster array is local to every node"),
-    Option("offroot", "nothing", kind=Kind.ANY, why="ignored, as in mdadm"),
+           why="there is none by default: a cluster array is local to every node"),
+    Option("offroot", "ignored, as in mdadm", kind=Kind.ANY),
     Option("json", "print JSON", kind=Kind.ANY, standing=_OWN),
     Option("dry-run", "show what a change would do, without making it",
-           kind=Kind.ANY, standing=_OWN),
+           kind=Kind.ANY, standing=_OWN, why="--verbose adds the steps of each node"),
     Option("verbose", "print more detail", kind=Kind.ANY, letter="v", standing=_DIFFERS,
            why="reports grow as in mdadm; the additional messages are mdcadm's own"),
     Option("quiet", "omit informational messages", kind=Kind.ANY, letter="q"),
     Option("socket", "control socket of the daemon", "PATH", kind=Kind.ANY, standing=_OWN),
     Option("help", "general help, or help for the preceding mode", kind=Kind.ANY, letter="h",
-           standing=_DIFFERS, why="mdcadm's own, on standard output"),
+           standing=_DIFFERS, why="it describes mdcadm, on standard output"),
     Option("help-options", "list all options", kind=Kind.ANY, standing=_DIFFERS,
-           why="mdcadm's own, on standard output"),
+           why="it lists those of mdcadm, on standard output"),
     Option("version", "print the version", kind=Kind.ANY, letter="V", standing=_DIFFERS,
-           why="mdcadm's own, then the mdadm release that it follows, on standard output"),
+           why="it also names the mdadm release that mdcadm follows, on standard output"),
 )
 
 # fmt: on
@@ -438,6 +454,16 @@ GROUPS: Final = {
 
 OPTIONS: Final = {option.name: option for group in GROUPS.values() for option in group}
 SYNONYMS: Final = {also: option.name for option in OPTIONS.values() for also in option.also}
+
+
+OWN_BY_RELEASE: Final = (
+    "admit adopt check-timing cluster dry-run events everywhere fence-ack forget history json "
+    "kinds mdstat pause release reload resume socket transfer watch why",
+    "activate all-nodes continue-without deactivate exclusive init-quorum-disk listen local "
+    "migrate older-than rejoin scheduled-check serve shared split test-fencing timeout tls-creds "
+    "wait-ready",
+)
+"""The options that each release added. An abbreviation keeps the meaning that it first had."""
 
 
 def names_of(*kinds: Kind) -> tuple[str, ...]:

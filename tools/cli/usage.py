@@ -19,18 +19,24 @@ Create, start and stop:
   mdcadm --adopt DEVICE...      convert a stopped mdadm array; with --force,
                                 data is corrupted if another host still writes
   mdcadm --release ARRAY        convert it back
+  mdcadm --shared|--forget|--resolve-fork|--wait-ready|--serve ARRAY
 Manage disks:
   mdcadm ARRAY --fail|--remove|--add|--re-add|--replace DEVICE...
   mdcadm --grow ARRAY --raid-devices=N|--size=SIZE
   mdcadm --action=check|--pause|--resume|--wait ARRAY
+  mdcadm --sync-speed=SIZE|--scheduled-check
+  mdcadm --split ARRAY --name=SNAP|--rejoin SNAP      a snapshot for backups
 Show status:
+  mdcadm --doctor               check all nodes; --report FILE for support
   mdcadm --detail ARRAY         an array; --mdstat for all of them
   mdcadm --examine DEVICE       a member's superblock
   mdcadm --cluster              nodes, quorum and the writer (elected leader)
   mdcadm --why                  what is blocked, and how to unblock it
   mdcadm --watch|--history|--events|--monitor
 Manage nodes:
-  mdcadm --reload               reload the configuration
+  mdcadm --reload|--shutdown    reload the configuration; stop all daemons
+  mdcadm --check-timing|--test-fencing|--fence-drill NODE
+  mdcadm --continue-without NODE    two nodes, no witness: go on alone
   mdcadm --transfer NODE        make NODE the writer
   mdcadm --admit NODE           let a reinstalled node vote again
   mdcadm --init-quorum-disk DEV format the witness of a two-node cluster

@@ -79,6 +79,18 @@ def device_sectors(text: str) -> int | None:
     return sectors
 
 
+def speed_kib(text: str) -> int | None:
+    """``--sync-speed``: 0 for ``max``, None for ``default``."""
+    if text in ("max", "default", "0"):
+        return None if text == "default" else 0
+    sectors = parse_size(text)
+    if sectors is None or sectors < 2:
+        raise UsageError(
+            f"invalid speed: {text}; expected KiB a second, a number with K, M or G, max or default"
+        )
+    return sectors // 2
+
+
 def level(text: str) -> int:
     """``raid1``, ``1``, ``mirror``, ``raid10`` or ``10``."""
     if text in _LEVELS:

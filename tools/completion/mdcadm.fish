@@ -20,7 +20,9 @@ complete -c mdcadm -l watch -d 'show a live view of the cluster; q quits'
 complete -c mdcadm -l history -d 'print past events, oldest first'
 complete -c mdcadm -l kinds -d 'only these kinds of events' -r
 complete -c mdcadm -l wait-ready -d 'wait until arrays are usable on this node'
-complete -c mdcadm -l timeout -d 'limit for --wait-ready (default 90), or infinity' -r
+complete -c mdcadm -l timeout -d 'limit for --wait-ready (default 90) or --activate; or infinity' -r
+complete -c mdcadm -l doctor -d 'check the configuration of all nodes, and give a verdict'
+complete -c mdcadm -l report -d 'write a support bundle from all nodes to a .tar.gz file'
 complete -c mdcadm -l test-fencing -d 'check that the fence agent sees every running node'
 complete -c mdcadm -l check-timing -d 'print the proof that the timings are safe'
 complete -c mdcadm -l stop -d 'stop an array; see --local'
@@ -31,7 +33,7 @@ complete -c mdcadm -l readonly -d 'make an array read-only'
 complete -c mdcadm -l readwrite -d 'make an array writable'
 complete -c mdcadm -l action -d 'start a check or repair; idle cancels it' -x -a 'check repair idle'
 complete -c mdcadm -l zero-superblock -d 'erase the superblock on a device'
-complete -c mdcadm -l reload -d 'reload clusterips, resync and timing'
+complete -c mdcadm -l reload -d 'reload this nodes configuration'
 complete -c mdcadm -l shutdown -d 'stop the daemons of all nodes cleanly'
 complete -c mdcadm -l adopt -d 'convert a stopped mdadm array; list all active members'
 complete -c mdcadm -l release -d 'convert a cluster array back to a plain md array'
@@ -55,6 +57,8 @@ complete -c mdcadm -l scheduled-check -d 'on the writer, check the arrays that a
 complete -c mdcadm -l older-than -d 'a check is due after this many days (default 25)' -r
 complete -c mdcadm -l transfer -d 'make NODE the writer' -r
 complete -c mdcadm -l fence-ack -d 'declare NODE fenced; data may be corrupted if it can still write' -r
+complete -c mdcadm -l fence-drill -d 'make NODE fall silent, and wait until it is fenced' -r
+complete -c mdcadm -l sync-speed -d 'limit resyncs and checks to SIZE a second; or max, or default' -r
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
 complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
@@ -86,16 +90,16 @@ complete -c mdcadm -l freeze-reshape -d 'assemble without continuing a reshape'
 complete -c mdcadm -l metadata -d 'superblock version - 1.2' -x -a '1.2'
 complete -c mdcadm -l name -d 'name of the array' -r
 complete -c mdcadm -l uuid -d 'UUID of the array' -r
-complete -c mdcadm -l scan -d 'all arrays'
-complete -c mdcadm -l config -d 'configuration file' -r
+complete -c mdcadm -l scan -d 'act on all arrays of the cluster'
+complete -c mdcadm -l config -d 'configuration file, or a directory of *.conf files' -r
 complete -c mdcadm -l daemonise -d 'run in the background'
 complete -c mdcadm -l force -d 'override safety checks; data can be lost'
 complete -c mdcadm -l no-degraded -d 'do not start arrays with missing members'
 complete -c mdcadm -l auto -d 'create device nodes' -r
 complete -c mdcadm -l symlinks -d 'create links to device nodes' -r
 complete -c mdcadm -l test -d 'report the arrays or clusters state in the exit code'
-complete -c mdcadm -l mail -d 'mail address for alerts' -r
-complete -c mdcadm -l program -d 'program to run for each event' -r
+complete -c mdcadm -l mail -d 'send alerts to this mail address' -r
+complete -c mdcadm -l program -d 'run this program for each event' -r
 complete -c mdcadm -l increment -d 'percentage between RebuildNN events' -r
 complete -c mdcadm -l delay -d 'polling interval in seconds' -r
 complete -c mdcadm -l oneshot -d 'check once and exit'
@@ -108,7 +112,7 @@ complete -c mdcadm -l export -d 'KEY=value lines'
 complete -c mdcadm -l no-devices -d 'no devices= in ARRAY lines'
 complete -c mdcadm -l prefer -d 'preferred kind of device name, such as by-id' -r
 complete -c mdcadm -l homehost -d 'host prefix for a new arrays name' -r
-complete -c mdcadm -l offroot -d 'nothing'
+complete -c mdcadm -l offroot -d 'ignored, as in mdadm'
 complete -c mdcadm -l json -d 'print JSON'
 complete -c mdcadm -l dry-run -d 'show what a change would do, without making it'
 complete -c mdcadm -l verbose -d 'print more detail'

@@ -16,8 +16,9 @@ from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 from mdcluster.control.arrays import ArrayList, MdstatArray, MdstatData, SyncInfo, Waiting
-from mdcluster.control.client import Client
+from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.errors import ControlError
+from mdcluster.control.member_io import MemberIoData
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.shape import plain
 from mdcluster.control.status import ClusterStatus
@@ -25,6 +26,7 @@ from mdcluster.control.verbs import NoArgs, Verb
 from mdcluster.texts import utc
 from mdcluster.tools.cli.command import Command
 from mdcluster.tools.history import latest
+from mdcluster.tools.live.latency import Latency, latencies
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.stream import BEGUN, Stream
 from mdcluster.tools.live.watch_view import Scene, lasting, snapshot, window
@@ -78,6 +80,8 @@ class _Watch:
         self._status: ClusterStatus | None = None
         self._arrays: tuple[MdstatArray, ...] = ()
         self._running: dict[str, int] = {}
+        self._counters = MemberIoData()
+        self._latencies: tuple[Latency, ...] = ()
         self._problem = ""
         self._pause_s = BUSY_S
         self._looked_s = -IDLE_S
@@ -123,6 +127,7 @@ class _Watch:
             "problem": scene.problem,
             "cluster": scene.status,
             "arrays": scene.arrays,
+            "latencies": scene.latencies,
             "events": [{"event": e.event, **e.fields} for e in reversed(scene.events)],
         }
         return json.dumps(plain(document), separators=(",", ":")) + "\n"
@@ -131,7 +136,15 @@ class _Watch:
 
     def _scene(self) -> Scene:
         events = tuple(reversed(self._events))
-        return Scene(self._status, self._arrays, self._running, events, self._problem, time.time())
+        return Scene(
+            self._status,
+            self._arrays,
+            self._running,
+            events,
+            self._problem,
+            time.time(),
+            self._latencies,
+        )
 
     def _look(self) -> None:
         """All there is to know now; if the daemon does not answer, that it is so."""
@@ -140,6 +153,7 @@ class _Watch:
             self._status = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
             self._arrays = self._client.ask(Verb.MDSTAT, NoArgs(), MdstatData).arrays
             briefs = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+            self._read_counters()
         except ControlError as error:
             self._client.close()
             self._pause_s = min(2 * self._pause_s, IDLE_S) if self._problem else BUSY_S
@@ -147,6 +161,12 @@ class _Watch:
             return
         self._running = {brief.name: brief.running for brief in briefs}
         self._problem = ""
+
+    def _read_counters(self) -> None:
+        now = MemberIoData()
+        with suppress(RefusedError):  # by an older daemon
+            now = self._client.ask(Verb.MEMBER_IO, NoArgs(), MemberIoData)
+        self._counters, self._latencies = now, tuple(latencies(self._counters, now))
 
     def _recall(self) -> None:
         """What happened before; an older daemon does not know."""
@@ -193,7 +213,8 @@ def told(scene: Scene) -> object:
             ),
         )
     arrays = tuple(array._replace(sync=_percent(array.sync), bitmap=None) for array in scene.arrays)
-    return status, arrays, dict(scene.running), scene.events, scene.problem
+    errors = [one._replace(latency_ms=None) for one in scene.latencies if one.errors]
+    return status, arrays, dict(scene.running), scene.events, scene.problem, errors
 
 
 def _undated(wait: Waiting) -> Waiting:

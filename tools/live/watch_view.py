@@ -1,7 +1,7 @@
 """What ``--watch`` shows, as lines that fit a window. Pure; nothing here prints.
 
-Nothing is in it that changes by itself (the lease, round trips, seconds of the clock): what does
-not change is not sent again.
+Apart from latencies, nothing in it changes by itself (the lease, round trips, seconds of the
+clock): what does not change is not sent again.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import textwrap
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -23,11 +24,13 @@ from mdcluster.control.arrays import (
     SyncState,
     Waiting,
 )
+from mdcluster.control.kinds import details
 from mdcluster.control.protocol import EventLine
 from mdcluster.control.status import ClusterStatus, NodeInfo
 from mdcluster.texts import human_size_brief
 from mdcluster.tools.cluster import COLOUR, link_ends, node_state, why_lines
 from mdcluster.tools.history import local_time, words
+from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.output import device_of, one_line
 
 SECTOR: Final = 512
@@ -70,6 +73,7 @@ class Scene(NamedTuple):
     events: tuple[EventLine, ...]
     problem: str
     now_s: float
+    latencies: tuple[Latency, ...] = ()
 
 
 class Section(NamedTuple):
@@ -182,8 +186,26 @@ def _sections(scene: Scene) -> Iterator[Section]:
     if status is not None:
         blocks = [list(_wait(wait)) for wait in lasting(status.waiting)]
         yield Section(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
+    yield Section(Text("Member latency by node", "bold"), _latencies(scene), 2)
     told = [[Text(f"  {event_text(line)}")] for line in scene.events]
     yield Section(Text("Events, newest first", "bold"), told, 1)
+
+
+def _latencies(scene: Scene) -> list[Block]:
+    """Members with errors first, then the slowest."""
+    by_member = defaultdict(list)
+    for one in scene.latencies:
+        by_member[one.member].append(one)
+    rows = []
+    for array in scene.arrays:
+        for member in (m for m in array.members if m.uuid in by_member):
+            seen = by_member[member.uuid]
+            errors, slowest_ms = sum(x.errors for x in seen), max(x.latency_ms or 0 for x in seen)
+            name = os.path.basename(member.path) or f"#{member.number}"
+            text = one_line(f"{array.name} {name}: {', '.join(map(str, seen))}")
+            # By order of magnitude, so that rows do not change places at each look.
+            rows.append((not errors, -len(f"{slowest_ms:.0f}"), text))
+    return [[Text(f"  {text}", "" if fine else "yellow")] for fine, _, text in sorted(rows)]
 
 
 def lasting(waiting: Sequence[Waiting]) -> list[Waiting]:
@@ -286,11 +308,11 @@ def span(seconds: int) -> str:
 
 
 def event_text(line: EventLine) -> str:
-    """``14:03:07 a node_down c``, in local time."""
+    """``14:03:07 a disconnected from c``, in local time."""
     fields = {key: str(value) for key, value in line.fields.items()}
-    rest = " ".join(f"{key}={value}" for key, value in fields.items() if key not in _LEFT_OUT)
+    rest = details({key: value for key, value in line.fields.items() if key not in _LEFT_OUT})
     about = (fields.get("array", ""), fields.get("node", ""))
-    told = words(line.event, *about, fields.get("what", rest), fields.get("by", ""))
+    told = words(line.event, *about, rest, fields.get("by", ""))
     return one_line(
         f"{local_time(fields.get('time', ''), '%H:%M:%S')} {fields.get('on', '-')} {told}"
     )

@@ -8,7 +8,7 @@ root, no module. Every running array is a block device for NBD clients on the un
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,6 +30,7 @@ from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
 from mdcluster.md.embedded.members import Attached
 from mdcluster.md.embedded.sync import BY_BITMAP, Sync, next_dirty
 from mdcluster.md.faults import Faults
+from mdcluster.md.io_counters import IoCounters
 from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
 from mdcluster.md.nbd.protocol import NbdError
 from mdcluster.md.nbd.server import NbdServer
@@ -104,6 +105,10 @@ class EmbeddedDriver:
         running = self._arrays.get(array)
         members = running.array.members if running else ()
         return {m.entry.device: m.io.identity for m in members if not m.faulty}
+
+    def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
+        for array, running in self._arrays.items():
+            yield from ((array, m.entry.device, m.io.counters) for m in running.array.members)
 
     @property
     def outlives_daemon(self) -> bool:

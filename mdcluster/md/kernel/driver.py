@@ -10,7 +10,7 @@ import logging
 import os
 import subprocess
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -40,6 +40,7 @@ from mdcluster.md.driver import (
     Identity,
     SyncStep,
 )
+from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel.admission import PendingError
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
 from mdcluster.md.kernel.block_size import block_bytes_of
@@ -733,6 +734,12 @@ class KernelDriver:
 
     def ungated(self) -> list[tuple[ArrayId, DeviceId]]:
         return [(a, m.device) for a, one in self._arrays.items() for m in one.array.table.ungated]
+
+    def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
+        for array, running in [*self._arrays.items()]:
+            for member in [*running.array.table.members.values()]:
+                errors = member.gate.path_errors if member.gate else 0
+                yield array, member.device, disk_counters(member.number, errors)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)

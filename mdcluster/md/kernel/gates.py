@@ -108,6 +108,7 @@ class Gate:
         self.is_last: Callable[[], bool] = lambda: False
         self.on_due: Callable[[], None] = lambda: None
         self.reports = 0
+        self.path_errors = 0
         self._at = at
         self._parked = False
         self._own = _Probe(disk, policy.retry_ms)
@@ -132,6 +133,7 @@ class Gate:
         with self._lock:
             if self._ended or not self.failure.on(event, _now_ms()):
                 return
+            self.path_errors += event is Event.PATH_ERROR
             self._restrict()
         self.tend()
 

@@ -20,7 +20,7 @@ def warnings(tmp_path, monkeypatch):
     monkeypatch.setattr(host, "ROOT", tmp_path)
     monkeypatch.setattr(host, "kernel_version", lambda: (6, 12))
     monkeypatch.setattr(host, "has_multipath", lambda: True)
-    monkeypatch.setattr(build, "_systemd_says", lambda *_: "")
+    monkeypatch.setattr(build, "systemd_property", lambda *_: "")
 
     def of(settings, files=(), mode=0o600):
         toml = f"[paths]\nstate_dir = '{tmp_path}'\n{KERNEL}{settings}"

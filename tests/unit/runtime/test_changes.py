@@ -97,4 +97,4 @@ def test_voters(told: Told) -> None:
     voters = (Voter("a", NodeId("na")), Voter("b", None))
     one = changes()
     one.take(Entry("cluster", Stamp(1, 2), ClusterState("u", "blue", voters)))
-    assert told[0][1]["what"] == "voter a is a; voter b is unbound"
+    assert told[0][1]["what"] == "a is a voter; b is listed, but has no vote yet"

@@ -27,9 +27,9 @@ ENTRIES = (
 )
 TEXT = """\
 (4 older entries are no longer kept)
-2026-01-31 12:00:00 a term 3 writer_changed b
+2026-01-31 12:00:00 a term 3 new writer b
 2026-01-31 12:00:00 a term 3 changed data: /dev/sda: in sync -> faulty (requested by root@a)
-? a term 3 member_failed x\\x1b[2J: why=no; way
+? a term 3 member failed in x\\x1b[2J: why=no; way
 """
 PAGE = 2
 Run = Callable[..., tuple[int, str, str]]
@@ -85,7 +85,7 @@ def test_a_daemon_that_tells_the_same_page_for_ever_ends_it(
     path = tmp_path / "control.sock"
     with FakeDaemon(path, answers({"history": HistoryData(ENTRIES[:1], 5, 8)})) as daemon:
         assert mdcadm.main(["--history", f"--socket={path}"]) == 0
-    assert capsys.readouterr().out.count("writer_changed") == 1
+    assert capsys.readouterr().out.count("new writer") == 1
     assert len(daemon.requests) < 100
 
 

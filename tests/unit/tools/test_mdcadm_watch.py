@@ -19,6 +19,7 @@ from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
 from mdcluster.control.status import NodeInfo, NodeRole, Quorum
 from mdcluster.tools.live import watch
+from mdcluster.tools.live.latency import Latency
 from mdcluster.tools.live.screen import Screen
 from mdcluster.tools.live.watch_view import (
     Scene,
@@ -79,8 +80,8 @@ Waiting: 1
   data: c has not applied the change
       for 1.0 s; waiting on c; ends when it has applied it, or is fenced
 Events, newest first
-  22:13:05 b node_down c
-  22:10:00 a writer_changed b: term=3"""
+  22:13:05 b disconnected from c
+  22:10:00 a new writer b: term 3"""
 
 SMALL = """\
 blue at 22:13, seen from a: writer b, te
@@ -93,6 +94,19 @@ Arrays: 3
 Waiting: 1
   data: c has not applied the change
       for 1.0 s; waiting on c; ends when"""
+
+
+def test_members_with_errors_come_first_then_the_slowest():
+    members = (m._replace(uuid=m.path[-3:]) for m in NAMED[1].members)
+    arrays = (NAMED[1]._replace(name="logs", members=tuple(members)),)
+    a, b, c = (member.uuid for member in arrays[0].members[:3])
+    found = [(a, "a", 1.0, 0), (a, "b", None, 0), (b, "a", 250.0, 0), (c, "a", 2.0, 3)]
+    scene = SCENE._replace(arrays=arrays, latencies=tuple(Latency(*one) for one in found))
+    assert shown(scene, 100, 40).partition("Member latency by node\n")[2].splitlines()[:3] == [
+        f"  logs {c}: a 2.0 ms (3 errors)",
+        f"  logs {b}: a 250.0 ms",
+        f"  logs {a}: a 1.0 ms, b idle",
+    ]
 
 
 def test_a_wide_window_has_room_for_all() -> None:
@@ -173,6 +187,7 @@ class World:
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {
+            "member_io": ["an older daemon does not know this verb"],
             "status": CALM,
             "mdstat": MdstatData(NAMED),
             "arrays": ARRAYS,
@@ -274,7 +289,7 @@ def test_a_restart_of_the_daemon_is_shown_and_survived(path: Path) -> None:
         assert "my disk.img" in screen
         with world.daemon(path):
             screen = terminal.until(lambda text: "RECONNECTING" not in text)
-            screen = terminal.until(lambda text: "stream_resumed" in text)
+            screen = terminal.until(lambda text: "stream resumed" in text)
             terminal.press(b"q")
             assert terminal.end() == 0
 

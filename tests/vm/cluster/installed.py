@@ -78,15 +78,24 @@ class Hosts(VmCluster):
             shell(guest, f"mdcadm --transfer {guest.name}")
         assert self.writer() == guest.name
 
-    def lose_member(self, array, *loads):
-        """d2 breaks under these loads, which must go on. It stays faulty."""
+    def kill_daemon(self, guest, *loads):
+        """systemd must bring it back, and the loads must go on."""
+        shell(guest, "systemctl kill --signal=KILL mdclusterd")
+        self.wait_for(guest, "test $(systemctl show mdclusterd -P NRestarts) = 1")
+        self.wait_for(guest, "systemctl is-active mdclusterd")
+        self.until_all_vote()
         for load in loads:
             load.progress()
-        self.lab.each(lambda guest: guest.disks["d2"].fail())
-        self.until(lambda: "faulty" in [m.state for m in self.detail(array).members], "d2 fails")
+
+    def lose_member(self, array, *loads, disk="d2"):
+        """The disk breaks under these loads, which must go on. It stays faulty."""
         for load in loads:
             load.progress()
-        self.lab.each(lambda guest: guest.disks["d2"].heal())
+        self.lab.each(lambda guest: guest.disks[disk].fail())
+        self.until(lambda: "faulty" in [m.state for m in self.detail(array).members], "it fails")
+        for load in loads:
+            load.progress()
+        self.lab.each(lambda guest: guest.disks[disk].heal())
 
     def cut_writer(self, *loads):
         """Returns the survivor."""
@@ -102,10 +111,10 @@ class Hosts(VmCluster):
         self.lab.start()
         self.until_all_vote()
 
-    def repair(self, array):
-        self.change(Verb.READD, "d2", array)
-        self.until_in_sync(array)
-        assert self.members(array) == {"d1": "in_sync", "d2": "in_sync"}
+    def repair(self, array, disk="d2"):
+        self.change(Verb.READD, disk, array)
+        self.until_in_sync(array, LIMIT_S)
+        assert list(self.members(array).values()) == ["in_sync", "in_sync"]
 
     def shut_down(self):
         """All hosts at once. Nobody may be fenced, and the mirrors must be equal."""
@@ -113,7 +122,13 @@ class Hosts(VmCluster):
         self.each("systemd-run sh -c 'sleep 1; systemctl poweroff'")
         self.lab.each(lambda guest: guest.wait_dead(LIMIT_S))
         assert not self.fenced()
-        assert_identical(map(self.image, ("d1", "d2")))
+        self.assert_mirrors_equal()
+
+    def assert_mirrors_equal(self):
+        """d1 and d2 are an array, d3 and d4 the next, and so on."""
+        images = [self.image(name) for name in self.lab.guests[0].disks if name != "quorum"]
+        for pair in zip(images[::2], images[1::2], strict=True):
+            assert_identical(pair)
 
     def fenced(self):
         return {one.target for one in self.lab.fence.asked if one.action in ("off", "reboot")}

@@ -40,6 +40,7 @@ def follow(lab, page, heading):
         if language == "text":
             path = text.split()[1]
             for guest in lab.guests:
+                guest.run(["mkdir", "-p", path.rpartition("/")[0]])
                 guest.write_text(path, text)
             continue
         for line in text.replace("\\\n", "").splitlines():

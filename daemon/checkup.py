@@ -1,0 +1,195 @@
+"""A running daemon's examination of itself, for `mdcadm --doctor`."""
+
+import asyncio
+import hashlib
+import os
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from tenacity import AsyncRetrying, retry_if_result, stop_after_attempt, wait_random
+
+from mdcluster.blockdev import path_states
+from mdcluster.config.clusterips import ClusterFile, load_cluster_file, render_line
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.listing import changed_keys, shared_settings
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import (
+    Checkup,
+    Finding,
+    MemberPaths,
+    Power,
+    Setting,
+    Topic,
+    errors,
+    warnings,
+)
+from mdcluster.core.model import ArrayState, MemberState
+from mdcluster.core.view import NodeView
+from mdcluster.daemon.findings import configuration_findings, witness_findings
+from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.fence.agent import AgentFence
+from mdcluster.fence.build import check_names, systemd_property
+from mdcluster.fence.power import power_of
+from mdcluster.members.registry import Registry
+from mdcluster.requests.views import names_of, states_of
+from mdcluster.version import VERSION
+from mdcluster.workers import AccessLateError, Workers
+
+DEADLINE_MS = 45_000
+"""Of each part. They run side by side."""
+
+
+@dataclass(frozen=True, slots=True)
+class Configuration:
+    """running: the settings in force. loaded: as the file had them at the start or last reload."""
+
+    running: Settings
+    loaded: Settings
+    file: ClusterFile
+    settings_file: Path | None
+    clusterips: Path
+    read_settings: Callable[[], Settings]
+
+
+class Examiner:
+    """warnings_now: those of `mdcadm --cluster` on this node that no file shows."""
+
+    def __init__(
+        self,
+        configuration: Callable[[], Configuration],
+        view: Callable[[], NodeView],
+        registry: Registry,
+        warnings_now: Callable[[], list[Finding]],
+    ) -> None:
+        self._configuration = configuration
+        self._view = view
+        self._registry = registry
+        self._warnings_now = warnings_now
+        self._workers = Workers()  # not those of the members, which the daemon's exit waits for
+        self._one_at_a_time = asyncio.Lock()
+
+    async def examine(self) -> Checkup:
+        async with self._one_at_a_time:
+            config = self._configuration()
+            of_host, of_witness, (members, of_members), power = await asyncio.gather(
+                self._in_thread(Topic.HOST, partial(_host_findings, config)),
+                self._in_thread(
+                    Topic.WITNESS, partial(witness_findings, config.running, config.file)
+                ),
+                self._members(),
+                self._power(config.running),
+            )
+        of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
+        found = [*of_host, *of_witness, *of_members, *self._warnings_now()]
+        found += errors(Topic.FENCING, *of_agent)
+        settings = shared_settings(config.running) | {"clusterips": _checksum(config.file)}
+        return Checkup(
+            self._view().name,
+            time.time_ns() // 1_000_000,
+            VERSION,
+            tuple(Setting(*one) for one in settings.items()),
+            tuple(dict.fromkeys(found)),
+            members,
+            power,
+        )
+
+    async def _in_thread(self, topic: Topic, check: Callable[[], list[Finding]]) -> list[Finding]:
+        try:
+            return await self._workers.run(topic, DEADLINE_MS, check)
+        except AccessLateError:
+            return errors(topic, "the check hangs on a file or device; see the kernel log")
+
+    async def _members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
+        """Reads each member, since a path can look healthy until it is used."""
+        states = states_of(self._view())
+        looks = await self._registry.scan() if states else ()
+        readable = {look.device: look.path for look in looks if look.device}
+        members, found = [], []
+        for state in states:
+            for member in (m for m in state.members if m.state is not MemberState.FAULTY):
+                path = readable.get(member.device)
+                paths = path_states(path) if path else {}
+                members.append(MemberPaths(state.name, member.device, sum(paths.values())))
+                found += _path_findings(state, path or f"number {member.number}", paths)
+        return tuple(members), found
+
+    async def _power(self, settings: Settings) -> tuple[Power, ...]:
+        """Each node begins with its successor, because power switches accept few sessions."""
+        agent, view = settings.fence.agent, self._view()
+        if agent is None or view.role == "spectator":
+            return ()
+        fence, names = AgentFence(agent, 0, inspect=True), names_of(view)
+        alive = {names.get(node) for node in view.up - view.suspects}
+        peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
+        if not agent.verify:  # it may have no status action
+            return tuple(Power(name, "unknown") for name in peers)
+        found = {
+            name: Power(name, "unknown", "no answer in time; check its device") for name in peers
+        }
+        try:
+            async with asyncio.timeout(DEADLINE_MS / 1000):
+                await fence.metadata()
+                for name in peers:
+                    found[name] = await _retrying()(power_of, fence, name, alive=name in alive)
+        except TimeoutError:
+            pass
+        return tuple(found.values())
+
+
+def _retrying() -> AsyncRetrying:
+    return AsyncRetrying(
+        retry=retry_if_result(lambda power: power.power == "unknown"),
+        wait=wait_random(0.2, 2),
+        stop=stop_after_attempt(3),
+        retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
+    )
+
+
+def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> list[Finding]:
+    if not paths:
+        cure = "check its cabling, its mapping and [driver] members"
+        return errors(Topic.PATHS, f"{state.name}: member {member} cannot be read; {cure}")
+    if down := [name for name, up in paths.items() if not up]:
+        text = f"{state.name}: the path {', '.join(down)} to {member} is down; repair that link"
+        return warnings(Topic.PATHS, text)
+    return []
+
+
+def _host_findings(config: Configuration) -> list[Finding]:
+    found = [*_pending(config)]
+    found += configuration_findings(
+        config.running, config.file, config.settings_file, config.clusterips, assume_stacks=False
+    )
+    is_unit = "INVOCATION_ID" in os.environ
+    if is_unit and systemd_property("UnitFileState", "mdclusterd.service") == "disabled":
+        text = "mdclusterd does not start at boot; run systemctl enable mdclusterd"
+        found += warnings(Topic.HOST, text)
+    return found
+
+
+def _pending(config: Configuration) -> Iterator[Finding]:
+    """Differences between the files and what the daemon runs with."""
+    try:
+        settings, file = config.read_settings(), load_cluster_file(config.clusterips)
+        check_names(settings, (node.name for node in file.nodes))
+    except ConfigError as error:
+        first = str(error).splitlines()[0]
+        yield from errors(Topic.SETTINGS, f"the next start will fail: {first}")
+        return
+    reloaded = reloadable_part(config.running, settings)
+    restart = changed_keys(reloaded, settings)
+    reload = [key for key in changed_keys(config.loaded, settings) if key not in restart]
+    reload += ["clusterips"] * (_checksum(file) != _checksum(config.file))
+    for keys, cure in ((reload, "run mdcadm --reload"), (restart, "restart mdclusterd")):
+        if keys:
+            shown = ", ".join(keys[:8]) + ", ..." * (len(keys) > 8)
+            yield from warnings(Topic.SETTINGS, f"changed, but not in force: {shown}; {cure}")
+
+
+def _checksum(file: ClusterFile) -> str:
+    """Unlike `ClusterFile.digest`, it covers keys and spectators."""
+    lines = "\n".join(sorted(map(render_line, file.nodes)))
+    return f"checksum {hashlib.sha256(lines.encode()).hexdigest()[:8]}"

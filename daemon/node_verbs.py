@@ -1,0 +1,139 @@
+"""Control verbs that address daemons instead of the cluster's state."""
+
+import asyncio
+from collections.abc import Callable
+
+from mdcluster.config.settings import SPEED_KIB_MAX
+from mdcluster.control.member_io import MemberCounters, NodeCounters
+from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
+from mdcluster.control.server import ReplySink
+from mdcluster.control.verbs import (
+    Args,
+    CheckupArgs,
+    DiagnosticsArgs,
+    NoArgs,
+    NodeArgs,
+    SyncSpeedArgs,
+)
+from mdcluster.core.model import NodeId
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.view import NodeView
+from mdcluster.daemon.bundle import Bundle
+from mdcluster.daemon.checkup import DEADLINE_MS, Examiner
+from mdcluster.errors import MdclusterError
+from mdcluster.md.driver import MdDriver
+from mdcluster.md.io_counters import CountingDriver
+from mdcluster.requests import RequestError, views
+from mdcluster.requests.names import find_nodes
+from mdcluster.runtime.drill import Drill
+from mdcluster.runtime.remote import CallRequest, RemoteCalls
+
+CHECKUP_S = 2 * DEADLINE_MS / 1000 + 10
+"""A checkup may have to wait for another one."""
+FILE_S = 30.0
+CALL_S = 5.0
+COUNTERS_S = 0.5
+
+
+def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
+    found = driver.io_counters() if isinstance(driver, CountingDriver) else ()
+    return tuple(
+        MemberCounters(array, device, one.requests, round(one.time_ms, 3), one.errors)
+        for array, device, one in found
+    )
+
+
+class NodeVerbs:
+    """set_speed: overrides `[resync] speed_max_kib` on this node; None ends that."""
+
+    def __init__(
+        self,
+        remote: RemoteCalls,
+        view: Callable[[], NodeView],
+        examiner: Examiner,
+        bundle: Bundle,
+        drill: Drill,
+        driver: MdDriver,
+        set_speed: Callable[[int | None], None],
+    ) -> None:
+        self._remote = remote
+        self._view = view
+        self._drill = drill
+        self._driver = driver
+        self._set_speed = set_speed
+        remote.methods |= {
+            "checkup": lambda _caller, _argument: examiner.examine(),
+            "diagnostics": lambda _caller, name: bundle.file(name),
+            "member_io": self._on_member_io,
+            "sync_speed": self._on_sync_speed,
+        }
+
+    async def answer(self, args: Args, sink: ReplySink) -> None:
+        if isinstance(args, CheckupArgs):
+            sink.done("", await self._remote.call(self._find(args.node), "checkup", "", CHECKUP_S))
+        elif isinstance(args, DiagnosticsArgs):
+            node = self._find(args.node)
+            sink.done("", await self._remote.call(node, "diagnostics", args.file[:60], FILE_S))
+        elif isinstance(args, NoArgs):
+            sink.done("", await self._member_io())
+        elif isinstance(args, SyncSpeedArgs):
+            sink.done(await self._sync_speed(args))
+        else:
+            assert isinstance(args, NodeArgs)
+            sink.done(await self._drill.run(self._find(args.node), sink.waiting))
+
+    def plan(self, args: Args) -> PlanData:
+        if isinstance(args, NodeArgs):
+            return self._drill.plan(self._find(args.node))
+        assert isinstance(args, SyncSpeedArgs)
+        nodes = tuple(NodePlan(name, ("applies the limit",)) for name in self._voters(args))
+        return PlanData(self._view().name, (ChangePlan("SyncSpeed", nodes=nodes),))
+
+    def _find(self, word: str) -> NodeId:
+        view = self._view()
+        names = views.names_of(view)
+        node = next((x for x in find_nodes(names, word) if x in views.alive(view)), None)
+        if node is None:
+            raise RequestError(Reason(Code.PREPARE_FAILED, f"{word} is not connected"))
+        if node != view.me.node and dict(view.levels).get(node, 0) < CallRequest.SINCE:
+            raise RequestError(Reason(Code.NEEDS_UPGRADE, f"the daemon on {word} is too old"))
+        return node
+
+    async def _member_io(self) -> dict[str, object]:
+        view = self._view()
+        nodes = views.alive(view) - view.suspects
+        calls = (self._remote.call(node, "member_io", "", COUNTERS_S) for node in nodes)
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        return {"nodes": [one for one in results if isinstance(one, dict)]}
+
+    async def _on_member_io(self, _caller: NodeId, _argument: str) -> NodeCounters:
+        return NodeCounters(self._view().name, member_counters(self._driver))
+
+    def _voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
+        """Those that are connected."""
+        if not 0 <= (args.speed_max_kib or 0) <= SPEED_KIB_MAX:
+            raise RequestError(Reason(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
+        view = self._view()
+        if view.cluster.voter(view.me.node) is None:
+            raise RequestError(Reason(Code.CONFLICT, "this node has no vote", "use a voter"))
+        voters = (voter for voter in view.cluster.voters if voter.node in views.alive(view))
+        return {voter.name: self._find(str(voter.node)) for voter in voters}
+
+    async def _sync_speed(self, args: SyncSpeedArgs) -> str:
+        """Any voter may become the writer, which does the copying."""
+        voters = self._voters(args)
+        speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
+        calls = (self._remote.call(node, "sync_speed", speed, CALL_S) for node in voters.values())
+        results = dict(
+            zip(voters, await asyncio.gather(*calls, return_exceptions=True), strict=True)
+        )
+        if failed := [f"{name}: {error}" for name, error in results.items() if error]:
+            cause = f"the limit is not set everywhere: {'; '.join(failed)}"
+            raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "repeat the command"))
+        absent = [voter.name for voter in self._view().cluster.voters if voter.name not in voters]
+        return f"not on {', '.join(absent)}, which is not connected" if absent else ""
+
+    async def _on_sync_speed(self, caller: NodeId, speed_kib: str) -> None:
+        if self._view().cluster.voter(caller) is None:
+            raise MdclusterError("only a voter may set the limit")
+        self._set_speed(min(max(int(speed_kib), 0), SPEED_KIB_MAX) if speed_kib else None)

@@ -1,0 +1,87 @@
+"""Data of the answers to `checkup` and `diagnostics`."""
+
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class Severity(StrEnum):
+    WARNING = "warning"
+    ERROR = "error"  # data or availability is at risk
+
+
+class Topic(StrEnum):
+    FENCING = "fencing"
+    SETTINGS = "settings"
+    KEYS = "keys"
+    WITNESS = "witness"
+    PATHS = "paths"
+    TIMEOUTS = "timeouts"
+    CACHES = "caches"
+    CLOCKS = "clocks"
+    VERSIONS = "versions"
+    HOST = "host"
+    SITES = "sites"
+    HEALTH = "health"
+
+
+class Finding(NamedTuple):
+    """text: the fault, then its cure. nodes: where it was found; empty for the whole cluster."""
+
+    severity: str
+    topic: str
+    text: str
+    nodes: tuple[str, ...] = ()
+
+
+class Setting(NamedTuple):
+    key: str
+    value: str
+
+
+class MemberPaths(NamedTuple):
+    """How many working paths a node has to a member."""
+
+    array: str
+    uuid: str
+    paths: int
+
+
+class Power(NamedTuple):
+    """What the fence agent says of a node: on, off or unknown."""
+
+    node: str
+    power: str
+    problem: str = ""
+
+
+class Checkup(NamedTuple):
+    """One daemon's examination of itself. settings: those that all nodes should share."""
+
+    node: str
+    time_ms: int
+    version: str
+    settings: tuple[Setting, ...] = ()
+    findings: tuple[Finding, ...] = ()
+    members: tuple[MemberPaths, ...] = ()
+    power: tuple[Power, ...] = ()
+
+
+class Diagnostics(NamedTuple):
+    """One file of a support bundle."""
+
+    lines: tuple[str, ...]
+
+
+def errors(topic: Topic, *texts: str) -> list[Finding]:
+    return [Finding(Severity.ERROR, topic, text) for text in texts]
+
+
+def warnings(topic: Topic, *texts: str) -> list[Finding]:
+    return [Finding(Severity.WARNING, topic, text) for text in texts]
+
+
+def verdict(findings: tuple[Finding, ...]) -> str:
+    """ "1 error, 2 warnings", or "no problems found"."""
+    counts = {word: sum(one.severity == word for one in findings) for word in reversed(Severity)}
+    parts = [f"{count} {word}{'s' * (count > 1)}" for word, count in counts.items() if count]
+    return ", ".join(parts) or "no problems found"

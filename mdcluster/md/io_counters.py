@@ -1,0 +1,28 @@
+"""Requests, their total time and errors of each member on this node, for latency reports."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Protocol, runtime_checkable
+
+from mdcluster import blockdev
+from mdcluster.core.model import ArrayId, DeviceId
+
+
+@dataclass(slots=True)
+class IoCounters:
+    requests: int = 0
+    time_ms: float = 0
+    errors: int = 0
+
+
+@runtime_checkable
+class CountingDriver(Protocol):
+    def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]: ...
+
+
+def disk_counters(number: tuple[int, int], errors: int) -> IoCounters:
+    """The kernel's figures for reads and writes (Documentation/block/stat.rst)."""
+    fields = blockdev.attribute(blockdev.SYS / "dev/block/{}:{}".format(*number), "stat").split()
+    if len(fields) < 8:  # it has just been removed
+        return IoCounters(errors=errors)
+    return IoCounters(int(fields[0]) + int(fields[4]), int(fields[3]) + int(fields[7]), errors)

@@ -1,0 +1,117 @@
+"""Calls to another node's daemon that do not concern the core, such as `mdcadm --doctor`.
+
+They bypass the core and the lane, so they work without a writer. Results travel as JSON.
+"""
+
+import asyncio
+import json
+import logging
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from mdcluster.control.protocol import LINE_MAX_BYTES
+from mdcluster.control.shape import plain
+from mdcluster.core.model import NodeId, Words
+from mdcluster.core.reasons import Code, Reason
+from mdcluster.errors import MdclusterError
+from mdcluster.wire.schema import BYTES_MAX_BYTES
+
+log = logging.getLogger(__name__)
+
+RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
+"""So that a result fits in a control reply."""
+SERVED_MAX = 64
+
+Method = Callable[[NodeId, str], Awaitable[Any]]
+"""Gets the caller and the argument. Raises MdclusterError to refuse."""
+
+
+@dataclass(frozen=True, slots=True)
+class CallRequest:
+    SINCE: ClassVar[int] = 5
+
+    token: int
+    method: str
+    argument: str
+
+
+@dataclass(frozen=True, slots=True)
+class CallReply:
+    SINCE: ClassVar[int] = 5
+
+    token: int
+    refusal: Words
+    chunks: tuple[bytes, ...]
+
+
+class RemoteCalls:
+    """send: returns False if the peer is gone or too old."""
+
+    def __init__(self, me: NodeId, send: Callable[[NodeId, CallRequest | CallReply], bool]) -> None:
+        self.methods: dict[str, Method] = {}
+        self._me = me
+        self._send = send
+        self._pending: dict[tuple[NodeId, int], asyncio.Future[CallReply]] = {}
+        self._serving: set[asyncio.Task[None]] = set()
+
+    async def call(self, node: NodeId, method: str, argument: str, deadline_s: float) -> Any:
+        """The result as JSON values. Raises MdclusterError. The node may be this one."""
+        request = CallRequest(secrets.randbits(62), method, argument)
+        try:
+            async with asyncio.timeout(deadline_s):
+                ask = self._reply_to if node == self._me else self._exchange
+                reply = await ask(node, request)
+            if reply.refusal:
+                raise MdclusterError(reply.refusal)
+            return json.loads(b"".join(reply.chunks))
+        except TimeoutError:
+            cause = f"its daemon did not answer within {deadline_s:g} s"
+        except (ValueError, RecursionError):
+            cause = "its answer cannot be read"
+        raise MdclusterError(Reason(Code.PREPARE_FAILED, cause))
+
+    async def _exchange(self, node: NodeId, request: CallRequest) -> CallReply:
+        if not self._send(node, request):
+            raise MdclusterError(Reason(Code.PREPARE_FAILED, "its daemon is not connected"))
+        reply: asyncio.Future[CallReply] = asyncio.get_running_loop().create_future()
+        self._pending[node, request.token] = reply
+        try:
+            return await reply
+        finally:
+            self._pending.pop((node, request.token), None)
+
+    def receive(self, node: NodeId, message: CallRequest | CallReply) -> None:
+        if isinstance(message, CallReply):
+            reply = self._pending.pop((node, message.token), None)
+            if reply is not None and not reply.done():
+                reply.set_result(message)
+        elif len(self._serving) < SERVED_MAX:
+            task = asyncio.create_task(self._serve(node, message))
+            self._serving.add(task)
+            task.add_done_callback(self._serving.discard)
+
+    def disconnected(self, node: NodeId) -> None:
+        for peer, token in [*self._pending]:
+            if peer == node:
+                self.receive(node, CallReply(token, "its daemon has disconnected", ()))
+
+    async def _serve(self, node: NodeId, request: CallRequest) -> None:
+        self._send(node, await self._reply_to(node, request))
+
+    async def _reply_to(self, caller: NodeId, request: CallRequest) -> CallReply:
+        if request.method not in self.methods:
+            return CallReply(request.token, "its daemon does not support this; upgrade it", ())
+        try:
+            result = await self.methods[request.method](caller, request.argument)
+        except MdclusterError as error:
+            return CallReply(request.token, str(error), ())
+        except Exception:
+            log.exception("%s failed", request.method)
+            return CallReply(request.token, "internal error; see its log", ())
+        data = json.dumps(plain(result)).encode()
+        if len(data) > RESULT_MAX_BYTES:
+            return CallReply(request.token, f"its answer exceeds {RESULT_MAX_BYTES} bytes", ())
+        starts = range(0, len(data), BYTES_MAX_BYTES)
+        return CallReply(request.token, "", tuple(data[at : at + BYTES_MAX_BYTES] for at in starts))

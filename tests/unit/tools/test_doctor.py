@@ -1,0 +1,125 @@
+"""The doctor's findings that need two nodes, or a host that a test cannot misconfigure."""
+
+from pathlib import Path
+
+import pytest
+
+from mdcluster import blockdev
+from mdcluster.config.clusterips import parse_cluster_file
+from mdcluster.config.listing import changed_keys
+from mdcluster.config.settings import parse_settings
+from mdcluster.control.checkup import Checkup, MemberPaths, Power
+from mdcluster.control.client import RefusedError
+from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
+from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, Quorum
+from mdcluster.control.verbs import Verb
+from mdcluster.daemon import host
+from mdcluster.daemon.findings import configuration_findings
+from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.fence import checks
+from mdcluster.tools import doctor
+from mdcluster.tools.doctor import Examined
+from mdcluster.tools.fence_test import daemon_problems
+from mdcluster.tools.live.latency import latencies
+
+KERNEL = "[driver]\nkind = 'kernel'\nmembers = []\n"
+AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {}, b = {} }\n"
+
+
+def node(name, version="0.5", level=5):
+    return NodeInfo(name, name, NodeRole.VOTER, True, version=version, feature_level=level)
+
+
+def examined(name, paths=2, offset_ms=0):
+    return Examined(Checkup(name, 0, "0.5", members=(MemberPaths("r", "u", paths),)), offset_ms)
+
+
+@pytest.mark.parametrize(
+    ("b", "result", "code", "line"),
+    [
+        (node("b"), examined("b", offset_ms=900), 0, "Verdict: no problems found"),
+        (node("b"), examined("b", paths=1), 1, "warning: paths: b: r: other nodes have more"),
+        (node("b"), examined("b", offset_ms=-9000), 1, "warning: clocks: the clock of a is 9 s"),
+        (node("b", "0.6"), examined("b"), 1, "warning: versions: mdcluster differs: 0.5 on a and"),
+        (node("b", "0.4", 4), RefusedError(Verb.CHECKUP, "no"), 2, "error: versions: b: not exa"),
+        (node("b"), RefusedError(Verb.CHECKUP, "late"), 2, "error: health: b: not examined: late"),
+    ],
+)
+def test_nodes_are_compared(b, result, code, line):
+    nodes = (node("a"), b)
+    status = ClusterStatus("c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, Quorum(2, 2, 2), nodes)
+    found = doctor.compare(status, {"a": examined("a"), "b": result})
+    assert found.exit_code == code and doctor.text(found).startswith(line)
+
+
+def test_a_host_with_every_fault(tmp_path, monkeypatch):
+    monkeypatch.setattr(host, "ROOT", tmp_path)
+    monkeypatch.setattr(host, "kernel_version", lambda: (99, 0))
+    monkeypatch.setattr(host, "has_multipath", lambda: True)
+    monkeypatch.setattr(host, "_runs", lambda program: program == "chronyd")
+    monkeypatch.setattr(host, "_likely_members", lambda _: ["/dev/x"])
+    monkeypatch.setattr(host, "_has_volatile_cache", lambda _: True)
+    monkeypatch.setattr(checks, "command_timeout_ms", lambda _: 180_000)
+    settings = parse_settings(f"[paths]\nstate_dir = '{tmp_path}'\n{KERNEL}")
+    file = parse_cluster_file("192.0.2.1 a\n192.0.2.2 b\n192.0.2.3 c")
+    found = configuration_findings(settings, file, None, Path("/nowhere"), assume_stacks=False)
+    assert [(one.severity, one.topic, " ".join(one.text.split()[:3])) for one in found] == [
+        ("error", "fencing", "no fencing is"),
+        ("error", "clocks", "chronyd may slew"),
+        ("error", "timeouts", "/dev/x has a"),
+        ("warning", "caches", "volatile write cache"),
+        ("warning", "versions", "Linux 99.0 is"),
+        ("warning", "keys", "clusterips has no"),
+    ]
+
+
+def test_paths_of_a_multipath_map_and_of_an_nvme_namespace(tmp_path, monkeypatch):
+    for state, text in {
+        "map/slaves/sda/device": "running",
+        "map/slaves/sdb/device": "transport-offline",
+        "nvme0n1/device/nvme0": "live",
+        "nvme0n1/device/nvme1": "connecting",
+    }.items():
+        (tmp_path / state).mkdir(parents=True)
+        (tmp_path / state / "state").write_text(f"{text}\n")
+    monkeypatch.setattr(blockdev, "sysfs_dir", lambda path: tmp_path / path)
+    assert blockdev.path_states("map") == {"sda": True, "sdb": False}
+    assert blockdev.path_states("nvme0n1") == {"nvme0": True, "nvme1": False}
+
+
+def test_the_fencing_test_believes_the_daemons_over_the_file():
+    daemons = {
+        "a": Examined(Checkup("a", 0, "", power=(Power("b", "on"), Power("c", "on")))),
+        "b": Examined(Checkup("b", 0, "", power=(Power("a", "on"),))),
+    }
+    assert [*daemon_problems("a", daemons)] == []
+    assert next(daemon_problems("c", daemons)).startswith("b cannot fence it")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "needs_restart"),
+    [
+        ("", AGENT, False),
+        (AGENT, "", False),
+        ("[fence]\nreservations = ['/a']", "[fence]\nreservations = ['/a', '/b']", False),
+        ("", "[fence]\nreservations = ['/a']", True),
+        ("", "[fence]\nwatchdog = '/dev/w'\n[timing]\nwatchdog_ms = 10000", True),
+        ("", "[timing]\nfence_delay_ms = 9000", False),
+        ("", "[timing]\nhold_deadline_ms = 9000", True),
+    ],
+)
+def test_what_a_reload_puts_into_force(old, new, needs_restart):
+    running, file = parse_settings(KERNEL + old), parse_settings(KERNEL + new)
+    assert bool(changed_keys(reloadable_part(running, file), file)) == needs_restart
+
+
+def test_latency_is_the_mean_between_two_readings():
+    def reading(*counters):
+        return MemberIoData((NodeCounters("a", (MemberCounters("r", "m", *counters),)),))
+
+    def shown(before, now):
+        return str(*latencies(reading(*before), reading(*now)))
+
+    assert shown((10, 500, 0), (14, 510, 2)) == "a 2.5 ms (2 errors)"
+    assert shown((10, 500, 0), (10, 500, 0)) == "a idle"
+    assert shown((10, 500, 1), (2, 8, 0)) == "a 4.0 ms"

@@ -1,0 +1,33 @@
+"""Latency and errors of each member as each node sees them, from two readings. Pure."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from mdcluster.control.member_io import MemberIoData
+
+
+class Latency(NamedTuple):
+    """member: its UUID. latency_ms: the mean between the readings; None if it was idle."""
+
+    member: str
+    node: str
+    latency_ms: float | None
+    errors: int
+
+    def __str__(self) -> str:
+        mean = "idle" if self.latency_ms is None else f"{self.latency_ms:.1f} ms"
+        errors = f" ({self.errors} error{'s' * (self.errors > 1)})" if self.errors else ""
+        return f"{self.node} {mean}{errors}"
+
+
+def latencies(before: MemberIoData, now: MemberIoData) -> Iterator[Latency]:
+    earlier = {(node.node, one.member): one for node in before.nodes for one in node.members}
+    for node in sorted(now.nodes):
+        for one in node.members:
+            old = earlier.get((node.node, one.member))
+            requests, time_ms = one.requests, one.time_ms
+            if old is not None and old.requests <= requests:  # else the counters were reset
+                requests, time_ms = requests - old.requests, max(time_ms - old.time_ms, 0)
+            yield Latency(
+                one.member, node.node, time_ms / requests if requests else None, one.errors
+            )

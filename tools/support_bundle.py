@@ -1,0 +1,74 @@
+"""`mdcadm --report FILE`: a tar archive with the state and logs of all nodes."""
+
+import io
+import os
+import re
+import tarfile
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+
+from mdcluster.control.checkup import Diagnostics
+from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import DiagnosticsArgs, NoArgs, Verb
+from mdcluster.errors import MdclusterError
+from mdcluster.tools import doctor
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output
+
+FILES = (
+    *("host.txt", "clusterips", "settings.txt", "cluster.json", "arrays.jsonl", "history.jsonl"),
+    *("daemon.log", "kernel.log", "disks.txt"),
+)
+
+
+def run(command: Command, client: Client, output: Output) -> int:
+    """1 if a node is missing from the archive."""
+    if len(command.steps) != 1:
+        raise UsageError("--report takes one file")
+    path, missing = command.devices[0], dict[str, str]()
+    if os.path.lexists(path):
+        raise MdclusterError(f"{path} exists; choose another name")
+    _write(path, dict(_collect(client, output, missing)))
+    for node, why in missing.items():
+        output.error(f"the report lacks {node}: {why}")
+    output.say(f"wrote {path}; it has host names and addresses, but no keys or passwords")
+    if command.has("json"):
+        output.print_json({"file": path, "missing": [*missing]})
+    return int(bool(missing))
+
+
+def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterator[tuple[str, str]]:
+    for node in client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes:
+        output.say(f"collecting from {node.name}")
+        folder = re.sub(r"^\.|[^\w.-]", "_", node.name)
+        try:
+            for name in FILES:
+                found = client.ask(Verb.DIAGNOSTICS, DiagnosticsArgs(node.name, name), Diagnostics)
+                yield f"{folder}/{name}", "".join(f"{line}\n" for line in found.lines)
+        except RefusedError as error:
+            missing[node.name] = str(error)
+    yield "doctor.txt", doctor.text(doctor.diagnose(client))
+
+
+def _write(path: str, files: dict[str, str]) -> None:
+    archive = io.BytesIO()
+    with tarfile.open(fileobj=archive, mode="w:gz") as tar:
+        for name, text in files.items():
+            data, entry = text.encode(errors="replace"), tarfile.TarInfo(f"mdcluster-report/{name}")
+            entry.size, entry.mtime = len(data), int(time.time())
+            tar.addfile(entry, io.BytesIO(data))
+    fd = None
+    try:
+        fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        with open(fd, "wb") as file:
+            file.write(archive.getvalue())
+    except OSError as error:
+        if fd is not None:
+            with suppress(OSError):
+                os.unlink(path)
+        raise MdclusterError(
+            f"cannot write {path}: {error.strerror}; choose another place"
+        ) from None
