@@ -46,8 +46,10 @@ def in_words(changes: Sequence[Change], plan: Plan, names: Names) -> PlanData:
         here = replace(names, paths={**known, **names.paths})
         told.append(_change(change, outlook, here))
     first, last = plan.outlooks[0].before, plan.outlooks[-1].after
-    if not isinstance(last, ArrayState):
-        return PlanData(names.writer, tuple(told), plan.waits)
+    lost = (names.array(one.array) for one in changes if isinstance(one, ForgetArray))
+    risks = tuple(f"the cluster forgets the array {name}" for name in lost)
+    if risks or not isinstance(last, ArrayState):
+        return PlanData(names.writer, tuple(told), plan.waits, risks=risks)
     before = first if isinstance(first, ArrayState) else None
     sync = _sync(last) if before is None or _sync(before) != _sync(last) else ""
     return PlanData(names.writer, tuple(told), plan.waits, sync, tuple(_cut_off(before, last)))

@@ -36,7 +36,7 @@ def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[st
         for image in gone:
             cluster.change(Verb.REMOVE, "r", str(image))
         follower = next(d for d in cluster.living if d is not cluster.writer())
-        code, out, _ = said(follower, ERASE, *map(str, gone), "--dry-run")
+        code, out, _ = said(follower, ERASE, *map(str, gone), "--dry-run", "-v")
         assert code == 0 and out.count("erases the superblock and cluster metadata on ") == 2
         assert all(look(str(image)).superblock for image in gone)
         code, _, err = said(follower, ERASE, *map(str, gone), str(images[1]))
@@ -80,7 +80,7 @@ def test_a_stopped_array_goes_with_its_last_copy(
         assert said(follower, "--assemble", "--run", "/dev/md/r")[0] == 0
         cluster.stop_array("r")
         code, out, _ = said(follower, ERASE, named[1], "--dry-run")
-        assert code == 0 and "ForgetArray" in out and "array r (" in out, out
+        assert code == 0 and "Warning: the cluster forgets the array r (" in out, out
         assert said(follower, ERASE, *named[1:])[0] == 0
         assert all(look(one).in_md == "" and look(one).superblock is None for one in named)
         assert said(follower, "--detail", "--scan")[:2] == (0, "")

@@ -40,7 +40,7 @@ async def test_conversion_moves_and_refusals(tmp_path):
         for words in (("--activate",), ("--assemble", "--local", "--force", "--run")):
             assert "active on b" in refusal(cluster, "a", *words, "r")
         assert "--activate" in refusal(cluster, "a", "--assemble", "r")
-        plan = mdcadm(cluster, "a", "--activate", "--migrate", "--dry-run", "r")
+        plan = mdcadm(cluster, "a", "--activate", "--migrate", "--dry-run", "-v", "r")
         assert "runs on: b -> a, b" in plan.stdout
         assert serving(cluster) == "b"
 
@@ -120,7 +120,7 @@ def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
         done(mdcadm(cluster, "a", "--action=repair", "r"))
         cluster.until_synced_to("r", 4096)
         for node in "abc":
-            plan = mdcadm(cluster, node, "--activate", "--dry-run", "r")
+            plan = mdcadm(cluster, node, "--activate", "--dry-run", "-v", "r")
             assert f"runs on: no node -> {node}" in plan.stdout, plan
         assert "stopped" in refusal(cluster, "a", "--readonly", "r")
         done(mdcadm(cluster, other, "--activate", "r"))

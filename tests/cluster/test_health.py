@@ -151,7 +151,7 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
             client.connect(str(cluster.proof("c").nbd("r")))
             assert "cannot shut down: c: r: " in admin("a", "--shutdown", code=1)
         cluster.until(
-            lambda: "then its daemon" in admin("a", "--shutdown", "--dry-run", code=None), "closed"
+            lambda: "Would stop the" in admin("a", "--shutdown", "--dry-run", code=None), "closed"
         )
         assert "a, b, c" in admin("b", "--shutdown")
     for name in "abc":

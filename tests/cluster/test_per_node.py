@@ -108,7 +108,7 @@ def test_the_bitmap_chunk_changes_under_load(tmp_path):
         refused = mdcadm(cluster, "b", "--grow", "r", "--bitmap-chunk=4G")
         assert (refused.returncode, "at most 2G" in refused.stderr) == (1, True)
         grow = (cluster, "b", "--grow", "r", "--bitmap-chunk=2M")
-        assert "bitmap chunk: 64K -> 2048K" in mdcadm(*grow, "--dry-run").stdout
+        assert "bitmap chunk: 64K -> 2048K" in mdcadm(*grow, "--dry-run", "-v").stdout
         assert cluster.detail("r").bitmap.chunk_sectors == 128
         with Workload(cluster.sockets("r"), blocks, 1) as load:
             load.progress("abc")

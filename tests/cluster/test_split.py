@@ -50,7 +50,7 @@ async def test_a_spectator_reads_one_point_in_time(tmp_path, capsys):
         leg, daemons = admin.images[0], cluster.living
         with Chain(cluster.sockets("r", "ab").values()) as chain:
             chain.progress()
-            assert "suspend writes" in admin.run("a", f"{SPLIT} --dry-run")
+            assert "suspend writes" in admin.run("a", f"{SPLIT} --dry-run -v")
             assert cluster.detail("r").snapshot is None
             first = chain.acknowledged
             snapshot = admin.json("c", f"{SPLIT} {leg}")["snapshot"]

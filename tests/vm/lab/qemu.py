@@ -12,7 +12,9 @@ from tests.vm.lab.processes import start
 PROGRAM = "qemu-system-x86_64"
 ACCELERATORS = {
     "kvm": ("-accel", "kvm", "-cpu", "max"),
-    "tcg": ("-accel", "tcg,tb-size=256", "-cpu", "qemu64,+rdrand"),
+    # No cx16: under QEMU 7.2, a guest can panic with an impossible EFLAGS value in the slab
+    # allocator's cmpxchg16b loop.
+    "tcg": ("-accel", "tcg,tb-size=256", "-cpu", "qemu64,+rdrand,-cx16"),
 }
 """Emulated: with a bound on translated code, in MiB (it may grow to a GiB for every guest), and a
 plain processor, because what makes a real one fast or safe (AVX, ERMS, SMAP) makes this one slow.
