@@ -55,7 +55,7 @@ def summary(data: object, actions: Sequence[str]) -> str:
     *first, last = filter(None, (*actions, plan.sync))
     lines = [f"Would {', '.join(first)}{' and ' * bool(first)}{last}."]
     lines += [f"Warning: {risk}." for risk in plan.risks]
-    lines += [f"It would first wait: {why}." for why in plan.waits]
+    lines += [f"Pending now: {why}." for why in plan.waits]
     return "".join(f"{printable(line)}\n" for line in lines)
 
 

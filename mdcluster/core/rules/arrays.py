@@ -269,8 +269,7 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
-        start = "--activate" if state.exclusive else "--assemble --readonly"
-        return f"{state.name} is stopped; start it with {start}"
+        return f"{state.name} is stopped; start it with --assemble --readonly"
     if change.on and state.former_sectors is not None:
         return Reason(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
