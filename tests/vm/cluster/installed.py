@@ -18,6 +18,7 @@ cd /etc/systemd/system; mkdir mdclusterd.service.d
 printf '[Service]\\nBindReadOnlyPaths={CHECKOUT}\\n' >mdclusterd.service.d/lab.conf
 sed -i --follow-symlinks /settle_ms/d /etc/mdcluster.toml
 udevadm control --reload
+systemctl enable remote-fs.target  # a preset of every installation
 systemctl enable --now mdclusterd
 """
 WRITE_FILES = """
