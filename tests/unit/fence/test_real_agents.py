@@ -126,6 +126,12 @@ async def test_an_agent_that_calls_a_running_node_off_confirms_nothing(power, ca
     clock.now_ms += 1000
     silent = replace(ask(), heard_ms=clock.now_ms)
     assert "not trusted" in await why(fence, silent)
+    reloaded = AgentFence(replace(dummy(power), settle_ms=1), 0, clock)
+    reloaded.inherit(fence)
+    monitoring = asyncio.create_task(reloaded.monitor(set, lambda: 1))
+    await asyncio.sleep(0)
+    assert "not trusted" in await why(reloaded, silent)
+    monitoring.cancel()
     power.write_text("on")
     clock.now_ms += 2000
     assert "about to run" in await why(fence, silent)
