@@ -153,12 +153,12 @@ class Walk(ExitStack):
         node = rng.choice(self.nodes.listening)
         if rng.random() < 0.15:
             self.admin.dry_run(*move[1:])
-        verb = rng.choice((Verb.MDSTAT, Verb.ARRAYS, Verb.STATUS, Verb.HISTORY))
+        verb = rng.choice((Verb.MDSTAT, Verb.ARRAYS, Verb.STATUS, Verb.HISTORY, Verb.MEMBER_IO))
         self.admin.query(node, verb, HistoryArgs() if verb is Verb.HISTORY else NoArgs())
         if rng.random() < 0.04:
             image = rng.choice(array.images)
             lines = (f"-D {array.name}", "--mdstat", "--why", "--cluster --test", "-Ds --json")
-            line = rng.choice((*lines, f"-X {image}", f"-E {image}"))
+            line = rng.choice((*lines, "--doctor", f"-X {image}", f"-E {image}"))
             self.admin.mdcadm(node, *line.split())
 
     def _play(self, array, move, rng, with_fault):
