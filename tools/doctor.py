@@ -59,6 +59,9 @@ def text(found: Diagnosis) -> str:
 
 def diagnose(client: Client) -> Diagnosis:
     results = examine_all(client.path, client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes)
+    for result in results.values():
+        if isinstance(result, RefusedError) and result.code == Code.PERMISSION_DENIED:
+            raise result
     return compare(client.ask(Verb.STATUS, NoArgs(), ClusterStatus), results)
 
 
@@ -70,8 +73,6 @@ def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, Examined | 
             with Client(socket, patience_s=0) as client:
                 checkup = client.ask(Verb.CHECKUP, CheckupArgs(name), Checkup)
         except ControlError as error:
-            if isinstance(error, RefusedError) and error.code == Code.PERMISSION_DENIED:
-                raise
             return error
         return Examined(checkup, checkup.time_ms - time.time_ns() // 1_000_000)
 

@@ -7,8 +7,10 @@ from typing import NamedTuple
 from mdcluster.config.fencing import Agent
 from mdcluster.config.settings import SETTINGS_FILE, load_settings
 from mdcluster.control.client import Client
+from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole
 from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.core.reasons import Code
 from mdcluster.errors import MdclusterError
 from mdcluster.fence.agent import AgentFence
 from mdcluster.fence.metadata import Metadata
@@ -18,6 +20,7 @@ from mdcluster.tools.doctor import Examined, examine_all
 from mdcluster.tools.output import Output
 
 __all__ = ["POWER", "Result", "run"]
+_CANNOT_ASK = (Code.PERMISSION_DENIED, Code.NEEDS_UPGRADE, Code.BAD_REQUEST, Code.FAILED)
 
 
 class Result(NamedTuple):
@@ -40,6 +43,11 @@ def run(command: Command, client: Client, output: Output) -> int:
     for name, found in daemons.items():
         if not isinstance(found, Examined):
             output.error(f"the daemon on {name} was not tested: {found}")
+    # An older daemon, or a user with read-only access, gets the test of the file alone.
+    failed = any(
+        isinstance(found, ControlError) and found.refusal.code not in _CANNOT_ASK
+        for found in daemons.values()
+    )
     results = []
     for node in voters:
         result = _test(agent, fence, node)
@@ -50,7 +58,7 @@ def run(command: Command, client: Client, output: Output) -> int:
             output.print(f"{result.node}: power {result.power}: {verdict}\n")
     if command.has("json"):
         output.print_json({"results": results})
-    return int(any(result.problem for result in results))
+    return int(failed or any(result.problem for result in results))
 
 
 def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:

@@ -13,14 +13,16 @@ from mdcluster.control.client import RefusedError
 from mdcluster.control.member_io import MemberCounters, MemberIoData, NodeCounters
 from mdcluster.control.status import ClusterStatus, NodeInfo, NodeRole, Quorum
 from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code, Reason
 from mdcluster.daemon import host
 from mdcluster.daemon.findings import configuration_findings
 from mdcluster.daemon.reloading import reloadable_part
 from mdcluster.fence import checks
-from mdcluster.tools import doctor
+from mdcluster.tools import doctor, fence_test, mdcadm
 from mdcluster.tools.doctor import Examined
 from mdcluster.tools.fence_test import daemon_problems
 from mdcluster.tools.live.latency import latencies
+from tests.unit.control.fake import FakeDaemon, answers
 
 KERNEL = "[driver]\nkind = 'kernel'\nmembers = []\n"
 AGENT = "[fence.agent]\ncommand = '/bin/true'\nnodes = { a = {}, b = {} }\n"
@@ -123,3 +125,19 @@ def test_latency_is_the_mean_between_two_readings():
     assert shown((10, 500, 0), (14, 510, 2)) == "a 2.5 ms (2 errors)"
     assert shown((10, 500, 0), (10, 500, 0)) == "a idle"
     assert shown((10, 500, 1), (2, 8, 0)) == "a 4.0 ms"
+
+
+@pytest.mark.parametrize(
+    ("refusal", "fencing_code", "doctor_code"),
+    [(Code.PERMISSION_DENIED, 0, 4), (Code.BAD_REQUEST, 0, 2), (Code.PREPARE_FAILED, 1, 2)],
+)
+def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_code, doctor_code):
+    """Read-only users and older daemons keep --test-fencing; a daemon that hangs fails it."""
+    (tmp_path / "settings").write_text(AGENT)
+    monkeypatch.setattr(fence_test, "SETTINGS_FILE", tmp_path / "settings")
+    nodes = (node("a"), node("b"))
+    status = ClusterStatus("c", "u", "a", "a", NodeRole.WRITER, "a", 1, 1, Quorum(2, 2, 2), nodes)
+    path = tmp_path / "control.sock"
+    with FakeDaemon(path, answers({"status": status, "checkup": [Reason(refusal, "no")]})):
+        assert mdcadm.main(["--test-fencing", f"--socket={path}"]) == fencing_code
+        assert mdcadm.main(["--doctor", f"--socket={path}"]) == doctor_code
