@@ -66,6 +66,7 @@ sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a
 
 vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
+		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients
 	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm

@@ -1,0 +1,102 @@
+"""The recipes of docs/FILE-SYSTEMS.md and docs/LVM.md: a cluster file system beside a volume group.
+
+Both go through a boot of all hosts, growth, a killed daemon, a member failure, the writer's power
+cut and a split network, all but the boot under load.
+"""
+
+import pytest
+
+from tests.vm.cluster.installed import Files, lab_with
+from tests.vm.cluster.recipes import follow, shell
+
+LAB = lab_with(320, count=4)
+MOUNTED = "mountpoint /srv/data && systemctl is-active pool"
+MOUNT_VOLUME = "mkdir -p /srv/vm1; mount /dev/pool/vm1 /srv/vm1"
+FSCK = {
+    "GFS2": "fsck.gfs2 -n /dev/md/data",
+    "OCFS2": "fsck.ocfs2 -fn /dev/md/data | tee /tmp/fsck; ! grep '^\\[[A-Z_]*\\]' /tmp/fsck",
+}
+pytestmark = pytest.mark.kernel("6.12")
+
+
+def size_mib(guest, directory):
+    return int(shell(guest, f"df -m --output=size {directory}").split()[1])
+
+
+def assert_taken_over(hosts, survivor, own, loads):
+    """The survivor's own load goes on, and it has all files that were ever acknowledged."""
+    hosts.until(lambda: hosts.detail("pool", survivor.name).running == (survivor.name,), "fenced")
+    hosts.wait_for(survivor, "lvchange -ay pool/vm1")
+    shell(survivor, MOUNT_VOLUME)
+    own.stop()
+    for load in loads:
+        load.verify(survivor)
+
+
+def set_up(lab, hosts, file_system, lvm):
+    node1, node2 = lab.guests
+    hosts.create("data", "d1", "d2", options="--assume-clean --size=160M")
+    hosts.create("pool", "d3", "d4", options="--assume-clean --size=256M")
+    printed = ""
+    if file_system == "GFS2":
+        follow(lab, "COROSYNC.md", "Set up corosync")
+        printed += follow(lab, "COROSYNC.md", "Set up the DLM")
+    printed += follow(lab, "FILE-SYSTEMS.md", file_system)
+    assert "corosync" not in printed and "O2CB_HEARTBEAT_THRESHOLD" not in printed  # no warning
+    for heading in (lvm, "Start and stop with the host", "Create and move a volume"):
+        follow(lab, "LVM.md", heading)
+    shell(node2, "mkfs.ext4 -q /dev/pool/vm1")
+    if lvm == "With lvmlockd":
+        assert "locked by other host" in shell(node1, "lvchange -ay pool/vm1", 5)
+
+
+@pytest.mark.parametrize(
+    ("file_system", "lvm"), [("GFS2", "With lvmlockd"), ("OCFS2", "Without a lock manager")]
+)
+def test_recipe(lab, hosts, file_system, lvm):
+    node1, node2 = lab.guests
+    set_up(lab, hosts, file_system, lvm)
+    hosts.shut_down()
+    hosts.switch_on()
+    lab.each(lambda guest: hosts.wait_for(guest, MOUNTED))
+    hosts.each("test ! -e /dev/pool/vm1")
+    shell(node2, f"lvchange -ay pool/vm1; {MOUNT_VOLUME}")
+
+    loads = [Files(hosts, node1), Files(hosts, node2), Files(hosts, node2, "/srv/vm1")]
+    before_mib = size_mib(node2, "/srv/data"), size_mib(node2, "/srv/vm1")
+    follow(lab, "FILE-SYSTEMS.md", f"Grow {file_system}")
+    follow(lab, "LVM.md", "Grow")
+    hosts.wait_for(node2, f"test $(df -m --output=size /srv/data | tail -1) -gt {before_mib[0]}")
+    assert size_mib(node2, "/srv/vm1") > before_mib[1]
+    hosts.until_in_sync("data")
+    hosts.until_in_sync("pool")
+
+    hosts.kill_daemon(node1, *loads)
+    hosts.make_writer(node2)
+    hosts.lose_member("data", *loads)
+    hosts.lose_member("pool", *loads, disk="d4")
+    assert not hosts.fenced()
+    hosts.cut_writer(*loads)
+    assert_taken_over(hosts, node1, loads[0], loads)
+    hosts.switch_on()
+    hosts.wait_for(node2, MOUNTED)
+    loads += [Files(hosts, node1), Files(hosts, node2), Files(hosts, node1, "/srv/vm1")]
+    hosts.repair("data")
+    hosts.repair("pool", disk="d4")
+    assert hosts.fenced() == {"node2"}
+
+    # The witness keeps the writer's side. Left to itself, o2cb would keep node1.
+    hosts.make_writer(node2)
+    lab.fence.mend()
+    for load in loads[3:]:
+        load.progress()
+    lab.network.split(["node1"], ["node2"])
+    node1.wait_dead(120)
+    assert_taken_over(hosts, node2, loads[4], loads)
+    assert hosts.fenced() == {"node1"}
+
+    shell(node2, "umount /srv/data /srv/vm1; e2fsck -fn /dev/pool/vm1")
+    shell(node2, FSCK[file_system])
+    hosts.until_in_sync("data")
+    hosts.until_in_sync("pool")
+    hosts.assert_mirrors_equal()
