@@ -68,7 +68,7 @@ vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machin
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
-		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients
+		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients sshd:openssh-server
 	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm
 
@@ -126,7 +126,7 @@ generated: $(READY) ## docs/MDADM.md, the page mdcadm(8) and completions, from t
 
 .PHONY: deb deb-tools deb-libraries test-debian
 DIST_PACKAGES := /usr/lib/python3/dist-packages
-DEBIAN_MODULES := blinker msgpack prometheus_client requests rich tenacity zmq
+DEBIAN_MODULES := blinker msgpack prometheus_client requests rich tenacity tomlkit zmq
 
 deb: deb-tools ## the Debian package, in dist/
 	debian/build-package dist

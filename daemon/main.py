@@ -95,6 +95,9 @@ def parser() -> argparse.ArgumentParser:
         help="create this node's key pair if it has none, print key=... for its clusterips line",
     )
     made.add_argument("--rotate", action="store_true", help="with --keygen: add a new key pair")
+    made.add_argument(
+        "--provision", action="store_true", help="serve mdcadm --setup on standard input"
+    )
     made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
@@ -113,7 +116,7 @@ def main(argv: list[str] | None = None) -> int:
         parser().error("--rotate needs --keygen")
     if args.self_test:
         return _self_test(in_json=args.json)
-    return _node(args)
+    return _provision(args) if args.provision else _node(args)
 
 
 def _node(args: argparse.Namespace) -> int:
@@ -248,6 +251,13 @@ def _sandbox(directory: str, *, sites: bool) -> int:
     except MdclusterError as error:
         return _fail(error)
     return 0
+
+
+def _provision(args: argparse.Namespace) -> int:
+    from mdcluster.daemon.provision.host import LocalHost  # noqa: PLC0415
+    from mdcluster.daemon.provision.server import serve  # noqa: PLC0415
+
+    return serve(LocalHost(Path(args.config or SETTINGS_FILE), Path(args.clusterips), args.name))
 
 
 def _self_test(*, in_json: bool) -> int:

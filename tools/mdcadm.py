@@ -14,7 +14,7 @@ from importlib import import_module
 from mdcluster.errors import MdclusterError
 from mdcluster.tools import handover
 from mdcluster.tools.cli import grammar
-from mdcluster.tools.cli.checks import check
+from mdcluster.tools.cli.checks import SETUP_ACTIONS, check
 from mdcluster.tools.cli.command import Command, Plea
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output, nobody_reads, ready_streams
@@ -106,6 +106,8 @@ def _one(command: Command, output: Output) -> int:
         from mdcluster.tools import query  # noqa: PLC0415
 
         return (query.query if action == "query" else query.badblocks)(command, output)
+    if action in SETUP_ACTIONS:
+        return int(import_module(".setup.command", __package__).run(command, output))
     from mdcluster.tools import reports  # noqa: PLC0415
 
     if action == "check-timing":

@@ -60,6 +60,12 @@ def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
     return pair
 
 
+def newest_public_key(state_dir: Path) -> str:
+    """Empty if the node has no key pair."""
+    files = _key_files(state_dir)
+    return _read(files[-1]).public if files else ""
+
+
 def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyPair | None:
     """The pair for the last key on this node's line; None without keys. Raises ConfigError."""
     where = f"{clusterips}:{me.line}"

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 def test_recipe(lab, hosts):
     node1, node2 = lab.guests
-    follow(lab, "INSTALL.md", "5. Create and mount an array")
+    follow(lab, "INSTALL.md", "3. Create and mount an array")
     hosts.until_in_sync()
     before = Files(hosts, node1)
     before.stop()

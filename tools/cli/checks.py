@@ -42,6 +42,7 @@ ON_ARRAYS: Final = {
 _SCANNING: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
 _IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
 """mdadm takes these with any of its actions, and ignores them where they mean nothing."""
+SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
 _ON_ALL: Final = ("pause", "resume")
 """Those that are on all arrays if none is named."""
 
@@ -110,6 +111,8 @@ def _check_misc(command: Command) -> None:
     _check_misc_options(command, action)
     if action == "report" and not device:
         raise UsageError("--report needs the name of a new file, such as report.tar.gz")
+    if action == "setup" and not device:
+        raise UsageError("--setup needs the hosts, as in --setup alpha beta gamma")
     if action == "sync-speed":
         values.speed_kib(command.given[action])
     if action in MISC_ACTIONS and not device:
@@ -147,7 +150,11 @@ def _check_misc_options(command: Command, action: str) -> None:
         ("older-than", ("scheduled-check",)),
         ("config", ("check-timing", "test-fencing", "serve", "examine", "detail")),
         ("metadata", _ON_DEVICES),
-        ("name", ("adopt", "split", "update-subarray")),
+        ("name", ("adopt", "split", "update-subarray", "setup")),
+        ("witness", ("setup",)),
+        ("sites", ("setup",)),
+        ("fence-agent", ("setup",)),
+        ("yes", SETUP_ACTIONS),
         ("sparc2.2", ("examine",)),
         ("timeout", ("wait-ready", "activate")),
         ("migrate", ("activate",)),

@@ -55,6 +55,7 @@ _LAST_WINS: Final = (
     *("home-cluster", "bitmap-chunk", "consistency-policy"),
 )
 _FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
+_ALONE: Final = ("examine", "adopt", "split", "setup")
 _HARMLESS: Final = {"detail", "query", "wait", "wait-clean"}
 """mdadm drops an action that no device follows. We do so only for these: Pacemaker's Raid1 agent
 runs `--stop ARRAY --wait-clean -W`."""
@@ -190,7 +191,7 @@ class _Parser:
             raise UsageError(
                 f"--{option.name} cannot be given with --{before} without a device in between"
             )
-        exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, "examine", "adopt", "split")
+        exclusive = (*LONE_ACTIONS, *SCOPED_ACTIONS, *NODE_ACTIONS, *_ALONE)
         if before and before != option.name and (before in exclusive or option.name in exclusive):
             raise UsageError(f"--{option.name} cannot be given with --{before}")
         if option.kind is Kind.NODE:

@@ -209,6 +209,27 @@ _OWN_CHANGES: Final = (
            forces=Mode.MISC, standing=_OWN),
 )
 
+_SETUP: Final = (
+    Option("setup", "configure and start a cluster on the listed hosts, over ssh",
+           kind=Kind.ACTION, forces=Mode.MISC, standing=_OWN,
+           why="a host is [USER@]HOST[,OPTION...], with the options name=, address=, site=, "
+           "preferred, priority=, spectator and fence.KEY=. It shows its plan first, and can be "
+           "repeated. --name names the cluster, and --force replaces existing settings"),
+    Option("add-node", "add HOST to this node's cluster, over ssh", "HOST", kind=Kind.NODE,
+           forces=Mode.MISC, standing=_OWN, why="HOST takes the same options as with --setup"),
+    Option("remove-node", "remove NODE from the cluster, over ssh", "NODE", kind=Kind.NODE,
+           forces=Mode.MISC, standing=_OWN,
+           why="it is refused while NODE has an array open, or is dead and not yet fenced"),
+    Option("witness", "with --setup: a blank quorum disk, or etcd's URLs", "WHERE", modes=_MISC,
+           sets=Mode.MISC, standing=_OWN),
+    Option("sites", "with --setup: the disks at each site, as SITE=GLOB,...", "DISKS", modes=_MISC,
+           sets=Mode.MISC, standing=_OWN),
+    Option("fence-agent", "with --setup: a fence agent, as NAME[,KEY=VALUE...]", "AGENT",
+           modes=_MISC, sets=Mode.MISC, standing=_OWN),
+    Option("yes", "carry out a set-up plan without asking", modes=_MISC, sets=Mode.MISC,
+           standing=_OWN),
+)
+
 _CHANGES: Final = (
     Option("stop", "stop an array; see --local", kind=Kind.ACTION, sets=Mode.MISC, letter="S",
            modes=(*_MISC, *_MANAGE), standing=_CLUSTER,
@@ -445,6 +466,7 @@ GROUPS: Final = {
     "Cluster status": _OWN_REPORTS,
     "Changes": _CHANGES,
     "Cluster administration": _OWN_CHANGES,
+    "Set-up": _SETUP,
     "Members": _MEMBERS,
     "Array geometry": _SHAPES,
     "Array selection and behaviour": _WHICH,

@@ -34,11 +34,11 @@ Show status:
   mdcadm --why                  what is blocked, and how to unblock it
   mdcadm --watch|--history|--events|--monitor
 Manage nodes:
+  mdcadm --setup HOST...|--add-node HOST|--remove-node NODE    over ssh
   mdcadm --reload|--shutdown    reload the configuration; stop all daemons
   mdcadm --check-timing|--test-fencing|--fence-drill NODE
   mdcadm --continue-without NODE    two nodes, no witness: go on alone
-  mdcadm --transfer NODE        make NODE the writer
-  mdcadm --admit NODE           let a reinstalled node vote again
+  mdcadm --transfer|--admit NODE    move the writer role; restore a vote
   mdcadm --init-quorum-disk DEV format the witness of a two-node cluster
   mdcadm --fence-ack NODE       declare NODE fenced; data may be corrupted
                                 if it can still write

@@ -62,6 +62,13 @@ complete -c mdcadm -l sync-speed -d 'limit resyncs and checks to SIZE a second; 
 complete -c mdcadm -l continue-without -d 'two nodes, no witness - go on alone; NODE must be powered off' -r
 complete -c mdcadm -l init-quorum-disk -d 'format a device or file as the clusters witness'
 complete -c mdcadm -l admit -d 'let NODE vote again after it lost its state' -r
+complete -c mdcadm -l setup -d 'configure and start a cluster on the listed hosts, over ssh'
+complete -c mdcadm -l add-node -d 'add HOST to this nodes cluster, over ssh' -r
+complete -c mdcadm -l remove-node -d 'remove NODE from the cluster, over ssh' -r
+complete -c mdcadm -l witness -d 'with --setup - a blank quorum disk, or etcds URLs' -r
+complete -c mdcadm -l sites -d 'with --setup - the disks at each site, as SITE=GLOB,...' -r
+complete -c mdcadm -l fence-agent -d 'with --setup - a fence agent, as NAME,KEY=VALUE...' -r
+complete -c mdcadm -l yes -d 'carry out a set-up plan without asking'
 complete -c mdcadm -l fail -d 'mark the listed devices faulty'
 complete -c mdcadm -l remove -d 'remove the listed devices'
 complete -c mdcadm -l add -d 'add the listed devices'

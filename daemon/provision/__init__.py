@@ -1,0 +1,1 @@
+"""`mdclusterd --provision`: the part of `mdcadm --setup` that runs on each host."""

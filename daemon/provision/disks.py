@@ -1,0 +1,46 @@
+"""The disks of this host as candidates for members, reservations and the witness. Read-only."""
+
+from pathlib import Path
+
+from mdcluster import blockdev
+from mdcluster.control.provision import Disk
+from mdcluster.fence.pr import Lun, ReservationError
+from mdcluster.members.disks import name_everywhere
+from mdcluster.members.errors import MembersError
+from mdcluster.members.look import Look, hold, look
+
+
+def describe(path: str) -> Disk:
+    seen = look(path)
+    contents, reservable = _contents(seen), False
+    if not contents and (lun := Lun(path)).instance:
+        try:
+            lun.check_support()
+            reservable = not lun.paths()[0].status().keys
+            contents = "" if reservable else "another cluster's reservation keys"
+        except ReservationError:
+            pass
+    device = blockdev.sysfs_dir(path)
+    serial = _serial(path, device) if device else ""
+    return Disk(name_everywhere(path), serial, seen.size_bytes, contents, reservable, seen.witness)
+
+
+def _contents(seen: Look) -> str:
+    if seen.problem:
+        return seen.problem
+    if seen.superblock is not None or seen.in_md or seen.left_by is not None:
+        return "md metadata"
+    if seen.foreign:
+        return seen.foreign
+    try:
+        hold(seen.path).release()
+    except MembersError:
+        return "data that is in use"
+    return ""
+
+
+def _serial(path: str, device: Path) -> str:
+    disks = blockdev.disks_below(device)
+    if any(blockdev.attribute(one, "size") != blockdev.attribute(device, "size") for one in disks):
+        return ""
+    return blockdev.wwid(path) or (blockdev.attribute(disks[0], "serial") * (len(disks) == 1))

@@ -1,0 +1,171 @@
+"""The operations that `mdcadm --setup` can request from a host. Each one can be repeated."""
+
+import errno
+import ipaddress
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from mdcluster.config.clusterips import find_self, load_cluster_file
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.identity import NODE_FILE
+from mdcluster.config.keystore import keygen, newest_public_key
+from mdcluster.config.localhost import local_addresses, local_hosts
+from mdcluster.config.settings import FILE_BYTES_MAX, Settings, load_settings
+from mdcluster.control.arrays import ArrayDetail, ArrayList
+from mdcluster.control.client import Client
+from mdcluster.control.errors import ControlError
+from mdcluster.control.provision import Completed, Disk, File, SetupError, Survey
+from mdcluster.control.status import ClusterStatus
+from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.daemon.provision import disks, system
+from mdcluster.files import read_bounded
+from mdcluster.md.kernel.selftest import passed, self_test
+from mdcluster.members.look import candidates
+from mdcluster.witness.initialize import initialize
+
+CONNECT_LIMIT_S = 10
+
+
+class LocalHost:
+    """name: as with `mdclusterd --name`."""
+
+    def __init__(self, settings_file: Path, clusterips: Path, name: str | None) -> None:
+        self._files = {File.SETTINGS: settings_file, File.CLUSTERIPS: clusterips}
+        self._name = name
+        self._listener: socket.socket | None = None
+
+    @property
+    def settings(self) -> Settings:
+        return load_settings(self._files[File.SETTINGS])
+
+    def survey(self) -> Survey:
+        state_dir = self.settings.paths.state_dir
+        return Survey(
+            hostname=self._name or socket.gethostname().partition(".")[0],
+            addresses=tuple(sorted(filter(_is_routable, local_addresses()))),
+            node=self._own_name(),
+            key=newest_public_key(state_dir),
+            has_state=(state_dir / NODE_FILE).exists(),
+            running=self.status() is not None,
+            virtual=not system.run(["systemd-detect-virt", "--vm"]).code,
+        )
+
+    def _own_name(self) -> str:
+        with suppress(ConfigError):
+            file = load_cluster_file(self._files[File.CLUSTERIPS])
+            hosts = [address.host for node in file.nodes for address in node.addresses]
+            return find_self(file, self._name, () if self._name else local_hosts(hosts)).name
+        return ""
+
+    def read(self, file: File) -> str:
+        path = self._files[file]
+        try:
+            return read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig")
+        except FileNotFoundError:
+            return ""
+        except UnicodeDecodeError:
+            raise SetupError(f"{path} is not UTF-8 text; convert or delete it") from None
+
+    def write(self, file: File, text: str, expected: str, private: bool) -> None:
+        if self.read(file) != expected:
+            raise SetupError(f"{self._files[file]} has just changed; run the command again")
+        system.replace_file(self._files[file], text, private=private)
+
+    def disks(self, patterns: list[str]) -> list[Disk]:
+        return [disks.describe(path) for path in candidates(patterns)]
+
+    def listen(self, host: str, port: int) -> None:
+        """Stands in for the daemon, so that the other hosts can try the network."""
+        try:
+            family = socket.getaddrinfo(host, port)[0][0]
+            self._listener = socket.create_server((host, port), family=family, backlog=64)
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE and self._unit_may_listen():
+                return
+            raise SetupError(
+                f"cannot listen on {host} port {port} ({error.strerror}); give the host another "
+                "address=HOST[:PORT]"
+            ) from None
+
+    def _unit_may_listen(self) -> bool:
+        """A daemon that is still starting has no control socket yet."""
+        return (self.settings.paths.state_dir / "lock").exists()
+
+    def connect(self, host: str, port: int) -> None:
+        try:
+            socket.create_connection((host, port), CONNECT_LIMIT_S).close()
+        except OSError as error:
+            raise SetupError(
+                f"cannot connect to {host} port {port} ({error.strerror or error}); open that TCP "
+                "port in the firewalls, or give the host another address="
+            ) from None
+
+    def self_test(self) -> None:
+        """Once per boot, since the kernel stays the same."""
+        mark = self.settings.paths.run_dir / "self-test.passed"
+        if mark.exists():
+            return
+        outcomes = list(self_test())
+        if not passed(outcomes):
+            failed = "\n".join(str(one) for one in outcomes if not one.passed)
+            raise SetupError(f"the self-test failed, so do not use this kernel: {failed}")
+        mark.touch()
+
+    def keygen(self) -> str:
+        return keygen(self.settings.paths.state_dir).public
+
+    def prepare_watchdog(self, device: str) -> None:
+        system.prepare_watchdog(Path(device))
+
+    def init_witness(self, path: str) -> None:
+        initialize(path)
+
+    def check(self) -> None:
+        options = [f"--clusterips={self._files[File.CLUSTERIPS]}"]
+        options += [f"--config={self._files[File.SETTINGS]}"]
+        options += [f"--name={self._name}"] if self._name else []
+        done = system.run([*_module("daemon.main"), "--check", *options])
+        if done.code:
+            raise SetupError(done.err)
+
+    def start(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+        system.start_units()
+
+    def stop(self) -> None:
+        system.stop_units()
+
+    def status(self) -> ClusterStatus | None:
+        with suppress(ControlError), Client(self._socket, patience_s=0) as client:
+            return client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
+        return None
+
+    def arrays_of(self, node: str) -> list[str]:
+        """The arrays that this node may still write to."""
+        with Client(self._socket) as client:
+            names = [one.name for one in client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
+            details = [client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail) for name in names]
+        return [one.name for one in details if node in one.running]
+
+    def mdcadm(self, words: list[str]) -> Completed:
+        return system.run([*_module("tools.mdcadm"), f"--socket={self._socket}", *words])
+
+    @property
+    def _socket(self) -> Path:
+        return self.settings.paths.run_dir / "control.sock"
+
+
+def _module(name: str) -> list[str]:
+    """-P: never import from the working directory."""
+    return [sys.executable, "-P", "-m", f"mdcluster.{name}"]
+
+
+def _is_routable(word: str) -> bool:
+    try:
+        address = ipaddress.ip_address(word)
+    except ValueError:
+        return False
+    return not (address.is_loopback or address.is_link_local)

@@ -1,0 +1,133 @@
+"""The README's commands, from the installed package over sshd to a mounted, fenced array."""
+
+import shlex
+import tomllib
+
+import pytest
+
+from tests.vm.cluster import iscsi
+from tests.vm.cluster.installed import Files, Hosts, lab_with
+from tests.vm.cluster.recipes import blocks, shell
+from tests.vm.test_package import package  # noqa: F401
+
+LAB = lab_with(48) | {"nodes": 3}
+pytestmark = pytest.mark.kernel("6.12")
+
+# The lab links the settings to /persist at every boot.
+INSTALL = """
+rm -f /etc/mdcluster.toml /var/lib/man-db/auto-update; dpkg -i /tmp/mdcluster.deb
+mv /etc/mdcluster.toml /persist/etc/; ln -s /persist/etc/mdcluster.toml /etc/
+rm -rf /root/.ssh /etc/ssh/ssh_host_*; mkdir -m 700 /root/.ssh
+ssh-keygen -qt ed25519 -N '' -f /etc/ssh/ssh_host_ed25519_key
+systemctl enable --now ssh remote-fs.target
+"""
+KEY = """
+ssh-keygen -qt ed25519 -N '' -f /root/.ssh/id_ed25519
+echo StrictHostKeyChecking accept-new >/root/.ssh/config
+"""
+KILL_AT = """
+{} --yes 2>/tmp/progress & pid=$!
+until grep -q '{}' /tmp/progress; do
+    kill -0 $pid || {{ cat /tmp/progress; exit 1; }}; sleep 0.1
+done
+kill -KILL $pid; ! wait $pid
+"""
+STEPS = (
+    "network",
+    "self-test",
+    "format",
+    "prepare",
+    "toml",
+    "clusterips",
+    "start",
+    "wait",
+    "doctor",
+)
+
+
+def packaged(guest, command, code=0):
+    return shell(guest, f"PATH=/usr/sbin:/usr/bin\n{command}", code)
+
+
+def install(lab, deb):
+    if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
+        lab.reset()
+    lab.each(lambda guest: guest.write_bytes("/tmp/mdcluster.deb", deb.read_bytes()))
+    lab.each(lambda guest: packaged(guest, INSTALL))
+    packaged(lab["node1"], KEY)
+    key = lab["node1"].read_text("/root/.ssh/id_ed25519.pub")
+    lab.each(lambda guest: guest.write_text("/root/.ssh/authorized_keys", key))
+
+
+def readme():
+    ((_, text),) = blocks("../README.md", "On real hosts")
+    commands = [line.removeprefix("node1# ") for line in text.splitlines()]
+    assert len(commands) <= 5
+    return commands
+
+
+def follow_readme(guest):
+    """On a terminal, where the plan needs an answer. Returns the settings that it has chosen."""
+    setup, *others = readme()
+    printed = packaged(guest, f"echo y | script -qec {shlex.quote(setup)} /dev/null")
+    assert "Continue?" in printed and "(examined: node1, node2)" in printed
+    for command in others:
+        packaged(guest, command)
+    return tomllib.loads(guest.read_text("/etc/mdcluster.toml"))
+
+
+def test_watchdog_and_a_third_node(package, lab):  # noqa: F811
+    node1, node2, node3 = lab.guests
+    hosts = Hosts(lab)
+    install(lab, package)
+    for step in STEPS:
+        packaged(node1, KILL_AT.format(readme()[0], step))
+    assert follow_readme(node1)["fence"] == {"watchdog": "/dev/watchdog"}
+
+    files = Files(hosts, node1)
+    files.progress()
+    assert "node1, node2, node3)" in packaged(node1, "mdcadm --add-node node3 --yes")
+    files.stop()
+    packaged(node1, "umount /srv/data; mdcadm --deactivate /dev/md/data")
+    packaged(node3, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
+    on_third = Files(hosts, node3)
+    on_third.progress()
+    assert "node3" in packaged(node1, "mdcadm --remove-node node3 --yes", code=1)
+    assert "node3 was fenced after" in packaged(node1, "mdcadm --fence-drill node3")
+    assert not node3.alive
+    packaged(node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
+    files.verify(node2)
+    on_third.verify(node2)
+
+    lab.start()
+    hosts.wait_for(node1, "mdcadm --cluster --test && ssh node3 mdcadm --cluster --test")
+    assert "(examined: node1, node2)" in packaged(node1, "mdcadm --remove-node node3 --yes")
+    packaged(node3, "! systemctl is-active mdclusterd && ! systemctl is-enabled mdclusterd")
+    assert node1.read_text("/etc/clusterips") == node2.read_text("/etc/clusterips")
+    assert hosts.status("node2").quorum == (3, 2, 3)
+
+
+def test_reservations(package, lab):  # noqa: F811
+    """node3 is the iSCSI target."""
+    node1, node2, target = lab.guests
+    install(lab, package)
+    export = iscsi.EXPORT.replace("mount -t", "mountpoint -q /sys/kernel/config || mount -t")
+    target.run(["sh", "-ec", export, "node1 node2", "d1", "d2"], timeout_s=150)
+    for guest in (node1, node2):
+        guest.run("dmsetup remove d1 d2")
+        guest.run(["sh", "-ec", iscsi.LOG_IN, target.address, "d1", "d2"], timeout_s=150)
+        guest.run("udevadm settle", timeout_s=150)
+    # The lab's own view of the images would be two more shared disks.
+    shell(
+        node1,
+        """sed -i --follow-symlinks 's|^#members.*|members = ["/dev/sd?"]|' /etc/mdcluster.toml""",
+    )
+
+    listed = follow_readme(node1)["fence"]["reservations"]
+    assert len(listed) == 2 and all(path.startswith("/dev/disk/by-id/") for path in listed)
+    files = Files(Hosts(lab), node1)
+    files.progress()
+    assert "node1 was fenced after" in packaged(node2, "mdcadm --fence-drill node1")
+    assert not node1.run("dd if=/dev/mapper/d1 of=/dev/null count=1 iflag=direct", check=False).ok
+    packaged(node2, "mdcadm --activate /dev/md/data; mount --mkdir /dev/md/data /srv/data")
+    files.verify(node2)

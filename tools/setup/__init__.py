@@ -1,0 +1,1 @@
+"""`mdcadm --setup`, `--add-node` and `--remove-node`."""

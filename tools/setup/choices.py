@@ -1,0 +1,118 @@
+"""What set-up chooses for the administrator: addresses, shared disks and fencing. Pure."""
+
+import ipaddress
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from mdcluster.config.settings import Settings
+from mdcluster.control.provision import Disk, SetupError
+from mdcluster.tools.setup.request import Table
+
+WATCHDOG: Final = "/dev/watchdog"
+WATCHDOG_MS: Final = 10_000
+_KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
+
+
+class SharedDisk(NamedTuple):
+    """obstacle: why it is no candidate for an array; empty if it is one."""
+
+    path: str
+    size_bytes: int
+    reservable: bool
+    obstacle: str = ""
+
+
+def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: list[str]) -> str:
+    """The address that ssh reaches it by, else its only one, else the nearest to a peer's."""
+    usable = [one for one in resolved if one in own] or list(own)
+    usable = [one for one in usable if ":" not in one] or usable
+    ranked = sorted((_distance(one, peers), one) for one in usable)
+    if not ranked or (len(ranked) > 1 and ranked[0][0] == ranked[1][0]):
+        raise SetupError(
+            f"{host} has the addresses {', '.join(own) or '(none)'}; name the one for the cluster: "
+            f"{host},address=ADDRESS"
+        )
+    return f"[{ranked[0][1]}]" if ":" in ranked[0][1] else ranked[0][1]
+
+
+def _distance(address: str, peers: list[str]) -> int:
+    """In bits outside the longest common prefix."""
+    own, found = ipaddress.ip_address(address), [129]
+    for peer in peers:
+        try:
+            other = ipaddress.ip_address(peer)
+        except ValueError:  # a host name
+            continue
+        if other.version == own.version:
+            found.append((int(own) ^ int(other)).bit_length())
+    return min(found)
+
+
+def is_stable(path: str) -> bool:
+    return not _KERNEL_NAME.fullmatch(path)
+
+
+def shared_disks(seen: Sequence[Sequence[Disk]]) -> list[SharedDisk]:
+    """seen: the disks of each host. A disk is the same if its serial number and size are."""
+    found = []
+    for serial, size_bytes in dict.fromkeys((x.serial, x.size_bytes) for x in seen[0] if x.serial):
+        views = [[x for x in xs if (x.serial, x.size_bytes) == (serial, size_bytes)] for xs in seen]
+        if not all(views):
+            continue
+        every = [view for of_host in views for view in of_host]
+        obstacle = next((f"holds {view.contents}" for view in every if view.contents), "")
+        if len(every) > len(views):
+            obstacle = "has several paths; set up multipath"
+        named = len({view.path for view in every}) == 1 and is_stable(every[0].path)
+        reservable = named and all(view.reservable for view in every)
+        found.append(SharedDisk(every[0].path, size_bytes, reservable, obstacle))
+    return found
+
+
+def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
+    """Settings to add. disks: without the witness.
+
+    A watchdog is the last resort, since it resets all hosts in a long loss of quorum. An agent
+    will not do for sites: it is lost with them.
+    """
+    fence = settings.fence
+    if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":
+        return {}
+    free = [disk for disk in disks if not disk.obstacle]
+    if len(free) > 1 and all(disk.reservable for disk in free):
+        return {"fence": {"reservations": sorted(disk.path for disk in free)}}
+    if fence.agent is not None and not settings.sites.devices:
+        return {}
+    return {"fence": {"watchdog": WATCHDOG}, "timing": {"watchdog_ms": WATCHDOG_MS}}
+
+
+def check_agent(settings: Settings, voters: Sequence[str]) -> None:
+    """A guessed plug could switch off the wrong machine."""
+    if (agent := settings.fence.agent) is None:
+        return
+    for name in voters:
+        if name not in agent.nodes:
+            raise SetupError(
+                f"the fence agent needs the options that select {name}; add them to the host, as "
+                f"in {name},fence.ip=ADDRESS or {name},fence.plug=PLUG"
+            )
+    options = {name: tuple(sorted(agent.options_of(name).items())) for name in voters}
+    counts = Counter(options.values())
+    if same := [name for name in voters if counts[options[name]] > 1]:
+        raise SetupError(f"{' and '.join(same)} have the same fence options; correct them")
+
+
+def risks(settings: Settings, voters: int, virtual: Mapping[str, bool]) -> Iterator[str]:
+    fence = settings.fence
+    if voters == 2 and not settings.quorum.location:
+        yield "two voters and no witness: when one fails, the other suspends all writes"
+    if fence.watchdog:
+        yield "the watchdog resets a host with arrays that has had no quorum for some seconds"
+    guests = [name for name, is_virtual in virtual.items() if is_virtual]
+    if fence.watchdog and guests:
+        yield (
+            f"a watchdog cannot fence a paused virtual machine: never pause {', '.join(guests)}, "
+            "or fence only by reservations or an agent"
+        )

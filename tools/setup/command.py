@@ -1,0 +1,89 @@
+"""Shows a set-up plan, asks, runs it and ends with the doctor."""
+
+import json
+import sys
+from typing import Any
+
+from mdcluster.control.provision import SetupError
+from mdcluster.control.shape import build
+from mdcluster.tools import doctor
+from mdcluster.tools.cli.command import Command
+from mdcluster.tools.cli.values import UsageError
+from mdcluster.tools.output import Output, one_line
+from mdcluster.tools.setup import create, membership
+from mdcluster.tools.setup.hosts import Sessions
+from mdcluster.tools.setup.request import parse_hosts, requested_settings
+from mdcluster.tools.setup.steps import Plan
+
+
+def run(command: Command, output: Output) -> int:
+    report: dict[str, Any] = {"state": "failed", "text": "", "plan": {}, "steps": [], "done": 0}
+    try:
+        with Sessions() as sessions:
+            plan = _plan(command, sessions, output)
+            report["plan"] = {title: rows for title, rows in plan.sections.items() if rows}
+            report["steps"] = [step.text for step in plan.steps]
+            if not command.has("json"):
+                output.print(_text(report["plan"], report["steps"]))
+                output.out.flush()
+            if command.has("dry-run"):
+                report["state"] = "planned"
+            else:
+                _confirm(command, output)
+                _carry_out(plan, report, command, output)
+    except SetupError as error:
+        report["text"] = str(error)
+        for line in str(error).splitlines():
+            output.error(line)
+    except KeyboardInterrupt:
+        output.error("interrupted; run the same command again to finish")
+        return 130
+    if command.has("json"):
+        output.print_json(report)
+    return int(report["state"] == "failed")
+
+
+def _plan(command: Command, sessions: Sessions, output: Output) -> Plan:
+    specs, force = parse_hosts(command.names), command.has("force")
+    requested = requested_settings(command.given)
+    if command.action == "remove-node" and specs[0].target != command.names[0]:
+        raise UsageError("--remove-node takes only the node's name")
+    output.say("examining the hosts")
+    if command.action == "setup":
+        return create.plan(sessions, specs, requested, force=force)
+    if command.action == "add-node":
+        return membership.plan_add(sessions, specs[0], force=force)
+    return membership.plan_remove(sessions, specs[0].target)
+
+
+def _text(sections: dict[str, list[str]], steps: list[str]) -> str:
+    numbered = [f"{number}. {text}" for number, text in enumerate(steps, start=1)]
+    return "".join(
+        f"{title}:\n" + "".join(f"  {one_line(row)}\n" for row in rows)
+        for title, rows in (sections | {"Steps": numbered}).items()
+    )
+
+
+def _confirm(command: Command, output: Output) -> None:
+    if command.has("yes"):
+        return
+    if command.has("json") or not sys.stdin.isatty():
+        raise SetupError("nothing was changed; add --yes to carry out the plan")
+    if not output.ask("replaced files are kept as *.bak", "Continue? (y/n) "):
+        raise SetupError("nothing was changed")
+
+
+def _carry_out(plan: Plan, report: dict[str, Any], command: Command, output: Output) -> None:
+    for step in plan.steps:
+        output.say(f"[{report['done'] + 1}/{len(plan.steps)}] {step.text}")
+        step.run()
+        report["done"] += 1
+    output.say("running the doctor")
+    answer = json.loads(plan.doctor.mdcadm("--doctor", "--json", codes=(0, 1, 2)))
+    report["doctor"] = found = build(doctor.Diagnosis, answer, "the doctor")
+    if not command.has("json"):
+        output.print(doctor.text(found))
+        output.out.flush()
+    if found.exit_code > 1:
+        raise SetupError("all steps are done, but fix the doctor's errors before you store data")
+    report["state"] = "done"

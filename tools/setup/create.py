@@ -1,0 +1,165 @@
+"""The plan of `--setup`.
+
+Existing settings are the base, and set-up only adds to them. So a repeated command arrives at the
+same files, wherever the last one stopped. No daemon starts before all hosts have their files.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from mdcluster.config.clusterips import NodeLine, render_line
+from mdcluster.config.settings import Settings
+from mdcluster.control.provision import Disk, File, Op, SetupError
+from mdcluster.tools.setup import choices, files, steps
+from mdcluster.tools.setup.choices import SharedDisk
+from mdcluster.tools.setup.hosts import Host, Sessions, each
+from mdcluster.tools.setup.request import HostSpec, Table
+from mdcluster.tools.setup.steps import Plan, Step
+
+_HEADER = "# The nodes of the cluster; see clusterips(5). Keep this file the same on all of them.\n"
+
+
+def plan(sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, force: bool) -> Plan:
+    hosts = [sessions.open(spec.target) for spec in specs]
+    lines = steps.new_lines(specs, hosts)
+    for host in hosts:
+        _check_clusterips(host, _with_keys(lines, [one.survey.key for one in hosts]), force=force)
+    is_new = not any(host.survey.has_state for host in hosts)
+
+    text = _base_settings(hosts)
+    if ("driver", "kind") not in files.values_of(text) and is_new:
+        text = files.with_settings(text, {"driver": {"kind": "kernel"}})
+    witness = None
+    if path := requested.get("quorum", {}).get("disk") or files.checked(text).quorum.disk:
+        witness = _witness_disk(hosts, path, is_new=is_new)
+        requested = requested | (
+            {"quorum": {"disk": witness.path}} if "quorum" in requested else {}
+        )
+    text = files.with_settings(text, requested)
+    text = files.with_settings(text, steps.fence_options(specs, hosts))
+    disks = _shared_disks(hosts, files.checked(text), witness) if is_new else []
+    if is_new:
+        text = files.with_settings(text, choices.pick_fencing(files.checked(text), disks))
+    settings = files.checked(text)
+    voters = [line.name for line in lines if not line.spectator]
+    choices.check_agent(settings, voters)
+    for host in hosts:
+        _check_settings(host, text, force=force)
+
+    made = Plan(hosts[0], list(_steps(hosts, lines, text, witness)))
+    made.sections["Nodes"] = [render_line(line) for line in lines]
+    if is_new:
+        made.sections["Disks that all hosts see"] = list(map(_disk_row, disks)) or ["none"]
+    made.sections["Settings"] = files.shown(text)
+    virtual = {host.name: host.survey.virtual for host in hosts}
+    made.sections["Warnings"] = list(choices.risks(settings, len(voters), virtual))
+    return made
+
+
+def _steps(
+    hosts: list[Host], lines: list[NodeLine], text: str, witness: Disk | None
+) -> Iterator[Step]:
+    settings = files.checked(text)
+
+    def write_clusterips() -> None:
+        nodes = _with_keys(lines, each(hosts, lambda host: host.call(Op.KEYGEN)))
+        whole = _HEADER + "".join(f"{render_line(node)}\n" for node in nodes.values())
+        if files.nodes_of(whole) != nodes:
+            raise SetupError("two hosts have the same key; empty the clone's /var/lib/mdcluster")
+        stale = [x for x in hosts if files.nodes_of(x.files[File.CLUSTERIPS]) != nodes]
+        each(stale, lambda host: host.write(File.CLUSTERIPS, whole))
+
+    def write_settings() -> None:
+        for host in hosts:  # the first host first, since its file is the base of a repetition
+            if files.values_of(host.files[File.SETTINGS]) != files.values_of(text):
+                steps.write_settings(host, text)
+
+    def start() -> None:
+        each(hosts, lambda host: host.call(Op.CHECK))
+        each(hosts, lambda host: host.call(Op.START))
+        each([host for host in hosts if host.survey.running], lambda x: x.mdcadm("--reload"))
+
+    yield from steps.host_tests(settings, list(zip(hosts, lines, strict=True)), hosts)
+    if witness is not None and not witness.witness:
+        text_ = f"format {witness.path} as the quorum disk"
+        yield Step(text_, lambda: _format_witness(hosts, witness.path))
+    yield from steps.prepare_watchdog(settings, hosts)
+    yield Step("write /etc/mdcluster.toml", write_settings)
+    yield Step("make the keys and write /etc/clusterips", write_clusterips)
+    yield Step("check the files, then enable and start the services", start)
+    yield steps.wait_joined(hosts, settings)
+
+
+def _with_keys(lines: Sequence[NodeLine], keys: Sequence[str]) -> dict[str, NodeLine]:
+    return {x.name: replace(x, keys=(key,)) for x, key in zip(lines, keys, strict=True)}
+
+
+def _check_clusterips(host: Host, planned: dict[str, NodeLine], *, force: bool) -> None:
+    present = files.nodes_of(host.files[File.CLUSTERIPS])
+    if present == planned:
+        return
+    if host.survey.has_state:
+        raise SetupError(
+            f"{host.name} has already run in a cluster with another /etc/clusterips; use "
+            "--add-node or --remove-node, or edit the file. To start afresh, stop its daemon and "
+            "move /var/lib/mdcluster away"
+        )
+    if present != {} and not force:
+        raise SetupError(f"{host.name} has another /etc/clusterips; --force replaces it")
+
+
+def _base_settings(hosts: Sequence[Host]) -> str:
+    """The file that includes the settings of all others, or else the first host's."""
+    texts = [host.files[File.SETTINGS] for host in hosts]
+    complete = (new for new in texts if not any(files.lost_keys(old, new) for old in texts))
+    return next(complete, texts[0])
+
+
+def _check_settings(host: Host, text: str, *, force: bool) -> None:
+    old = host.files[File.SETTINGS]
+    changed = files.lost_keys(old, text) or (host.survey.has_state and files.lost_keys(text, old))
+    if changed and not force:
+        raise SetupError(
+            f"this would change {', '.join(changed)} in /etc/mdcluster.toml of {host.name}; see "
+            "the plan with --dry-run --force, and allow it with --force"
+        )
+
+
+def _witness_disk(hosts: Sequence[Host], path: str, *, is_new: bool) -> Disk:
+    """path: as the first host knows it."""
+    disk = _one_disk(hosts[0], path)
+    if not choices.is_stable(disk.path):
+        raise SetupError(f"{path} can change at a reboot; name the witness by /dev/disk/by-id")
+    views = each(hosts, lambda host: _one_disk(host, disk.path))
+    for host, view in zip(hosts, views, strict=True):
+        if (view.serial, view.size_bytes, view.witness) != (
+            disk.serial,
+            disk.size_bytes,
+            disk.witness,
+        ):
+            raise SetupError(f"{disk.path} is not the same disk on {host.name} and {hosts[0].name}")
+        if not disk.witness and (view.contents or not is_new):
+            why = f"holds {view.contents}" if view.contents else "is not a quorum disk"
+            raise SetupError(f"{path} {why}; to format it, run mdcadm --init-quorum-disk")
+    return disk
+
+
+def _one_disk(host: Host, path: str) -> Disk:
+    if len(found := host.disks(path)) != 1:
+        raise SetupError(f"{host.name} has no disk {path}; map the witness to every host")
+    return found[0]
+
+
+def _format_witness(hosts: Sequence[Host], path: str) -> None:
+    hosts[0].call(Op.INIT_WITNESS, path=path)
+    _witness_disk(hosts, path, is_new=False)  # proves that the hosts share it
+
+
+def _shared_disks(hosts: list[Host], settings: Settings, witness: Disk | None) -> list[SharedDisk]:
+    seen = each(hosts, lambda host: host.disks(*settings.driver.members))
+    return [x for x in choices.shared_disks(seen) if witness is None or x.path != witness.path]
+
+
+def _disk_row(disk: SharedDisk) -> str:
+    state = disk.obstacle or f"blank, {'supports' if disk.reservable else 'no'} reservations"
+    return f"{disk.path}  {disk.size_bytes / 2**30:.2f} GiB  {state}"

@@ -1,0 +1,124 @@
+"""Edits of clusterips and mdcluster.toml that keep the administrator's text. Pure."""
+
+import tomllib
+from collections.abc import Iterator, Mapping, MutableMapping
+from typing import Any
+
+import tomlkit
+
+from mdcluster.config.clusterips import NodeLine, parse_cluster_file, render_line
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.settings import Settings, parse_settings
+from mdcluster.control.provision import SetupError
+from mdcluster.fence.checks import SECRET
+from mdcluster.tools.setup.request import Table
+
+Key = tuple[str, ...]
+
+
+def nodes_of(text: str) -> dict[str, NodeLine] | None:
+    """Empty for a file with only comments; None for an invalid one."""
+    if not any(line.partition("#")[0].strip() for line in text.splitlines()):
+        return {}
+    try:
+        return {node.name: node for node in parse_cluster_file(text).nodes}
+    except ConfigError:
+        return None
+
+
+def with_node(text: str, node: NodeLine) -> str:
+    if node.name in (nodes_of(text) or {}):
+        return text
+    return text + "\n" * (text[-1:] not in ("", "\n")) + render_line(node) + "\n"
+
+
+def without_node(text: str, name: str) -> str:
+    node = (nodes_of(text) or {}).get(name)
+    lines = enumerate(text.split("\n"), start=1)
+    return "\n".join(line for number, line in lines if node is None or number != node.line)
+
+
+def values_of(text: str) -> dict[Key, Any]:
+    return dict(flatten(tomllib.loads(text)))
+
+
+def flatten(table: Mapping[str, Any], above: Key = ()) -> Iterator[tuple[Key, Any]]:
+    for key, value in table.items():
+        if isinstance(value, Mapping):
+            yield from flatten(value, (*above, key))
+        else:
+            yield (*above, key), value
+
+
+def lost_keys(old: str, new: str) -> list[str]:
+    """The settings of `old` that `new` lacks, or gives another value."""
+    kept = values_of(new)
+    return [".".join(key) for key, value in values_of(old).items() if kept.get(key) != value]
+
+
+def with_settings(text: str, changes: Table) -> str:
+    wanted = values_of(text) | dict(flatten(changes))
+    if wanted == values_of(text):
+        return text
+    document = tomlkit.parse(text)
+    _merge(document, changes)
+    return _verified(tomlkit.dumps(document), wanted)
+
+
+def _merge(table: MutableMapping[str, Any], changes: Table) -> None:
+    for key, value in changes.items():
+        if isinstance(value, dict) and key in table:
+            _merge(table[key], value)
+        elif isinstance(value, dict) and isinstance(table, tomlkit.items.InlineTable):
+            table[key] = tomlkit.inline_table()
+            _merge(table[key], value)
+        else:
+            table[key] = value
+
+
+def without_fence_options(text: str, name: str) -> str:
+    own = ("fence", "agent", "nodes", name)
+    agent = parse_settings(text).fence.agent
+    if agent is None or name not in agent.nodes:
+        return text
+    document: Any = tomlkit.parse(text)
+    del document["fence"]["agent"]["nodes"][name]
+    wanted = {key: value for key, value in values_of(text).items() if key[:4] != own}
+    return _verified(tomlkit.dumps(document), wanted)
+
+
+def _verified(text: str, wanted: dict[Key, Any]) -> str:
+    """tomlkit misplaces keys in some layouts; then the values count for more than the comments."""
+    try:
+        if values_of(text) == wanted:
+            return text
+    except tomllib.TOMLDecodeError:
+        pass
+    document: Table = {}
+    for (*parents, last), value in wanted.items():
+        table = document
+        for parent in parents:
+            table = table.setdefault(parent, {})
+        table[last] = value
+    return tomlkit.dumps(document)
+
+
+def checked(text: str) -> Settings:
+    try:
+        return parse_settings(text, "the planned mdcluster.toml")
+    except ConfigError as error:
+        raise SetupError(str(error)) from None
+
+
+def has_secrets(text: str) -> bool:
+    return any(SECRET.search(key[-1]) for key in values_of(text))
+
+
+def shown(text: str) -> list[str]:
+    """One line per setting, without passwords."""
+    values = values_of(text).items()
+    return [
+        f"{'.'.join(key)} = "
+        + ("(hidden)" if SECRET.search(key[-1]) else tomlkit.item(value).as_string())
+        for key, value in values
+    ]

@@ -1,0 +1,138 @@
+"""Sessions with `mdclusterd --provision`, over ssh or on this host.
+
+The remote command is a constant. Everything that a user typed travels as JSON on its input.
+"""
+
+import json
+import socket
+import subprocess
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from typing import Any, Final, TypeVar
+
+from mdcluster.config.localhost import local_addresses
+from mdcluster.control.provision import GREETING, Completed, Disk, File, Op, SetupError, Survey
+from mdcluster.control.shape import build
+from mdcluster.control.status import ClusterStatus
+from mdcluster.version import VERSION
+
+SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
+HELPER: Final = (
+    "sh -c 'test $(id -u) = 0 || exec sudo -n mdclusterd --provision; exec mdclusterd --provision'"
+)
+_SSH_FAILED: Final = 255
+
+T = TypeVar("T")
+
+
+class UnreachableError(SetupError):
+    """ssh cannot log in."""
+
+
+class Host:
+    """target: as ssh takes it; empty for this host. `files` follows this session's writes."""
+
+    def __init__(self, target: str) -> None:
+        self.target = target
+        self.name = target or socket.gethostname()
+        local = not target or target.lower() in local_addresses()
+        command = ["sh", "-c", HELPER] if local else [*SSH, target, HELPER]
+        try:
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        except OSError as error:
+            raise SetupError(f"cannot run ssh ({error.strerror}); install OpenSSH") from None
+        self.survey = Survey(self.name)
+        self.files: dict[File, str] = {}
+
+    def open(self) -> None:
+        self._greet()
+        self.survey = build(Survey, self.call(Op.SURVEY), self.name)
+        self.files = {file: self.call(Op.READ, file=file) for file in File}
+
+    def _greet(self) -> None:
+        assert self._process.stdout is not None
+        for line in self._process.stdout:  # a login script may print first
+            _, found, version = line.decode(errors="replace").strip().partition(GREETING)
+            if found and version != VERSION:
+                raise SetupError(f"{self.name} has mdcluster {version}; install {VERSION} there")
+            if found:
+                return
+        if self._process.wait() == _SSH_FAILED:
+            raise UnreachableError(f"cannot log in to {self.name}; make 'ssh {self.target}' work")
+        raise SetupError(
+            f"{self.name} cannot run mdclusterd --provision; install mdcluster {VERSION} there, "
+            "and log in as root or as a user whose sudo needs no password"
+        )
+
+    def close(self) -> None:
+        """The helper finishes a request that it has begun, and exits."""
+        assert self._process.stdin is not None
+        with suppress(OSError):
+            self._process.stdin.close()
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(2)
+
+    def call(self, op: Op, **args: object) -> Any:
+        assert self._process.stdin is not None and self._process.stdout is not None
+        try:
+            self._process.stdin.write(json.dumps({"op": op, "args": args}).encode() + b"\n")
+            self._process.stdin.flush()
+            reply = json.loads(self._process.stdout.readline())
+        except (OSError, ValueError):
+            raise SetupError(f"{self.name}: connection lost; run the command again") from None
+        if "error" in reply:
+            raise SetupError(f"{self.name}: {reply['error']}")
+        return reply["result"]
+
+    def write(self, file: File, text: str, *, private: bool = False) -> None:
+        if text != self.files[file]:
+            self.call(Op.WRITE, file=file, text=text, expected=self.files[file], private=private)
+            self.files[file] = text
+
+    def disks(self, *patterns: str) -> list[Disk]:
+        return [build(Disk, one, self.name) for one in self.call(Op.DISKS, patterns=patterns)]
+
+    def status(self) -> ClusterStatus | None:
+        raw = self.call(Op.STATUS)
+        return raw and build(ClusterStatus, raw, self.name, strict=False)
+
+    def mdcadm(self, *words: str, codes: Sequence[int] = (0,)) -> str:
+        done = Completed(**self.call(Op.MDCADM, words=words))
+        if done.code not in codes:
+            raise SetupError(f"{self.name}: {done.err.strip().removeprefix('mdcadm: ')}")
+        return done.out
+
+
+class Sessions(ExitStack):
+    """Opens one host at a time, because ssh may prompt for a password or a host key."""
+
+    def open(self, target: str) -> Host:
+        host = Host(target)
+        self.callback(host.close)
+        host.open()
+        return host
+
+
+def resolve(target: str) -> list[str]:
+    """The addresses that ssh would try, with the aliases of its configuration."""
+    try:
+        options = subprocess.run(
+            ["ssh", "-G", "--", target], capture_output=True, text=True, timeout=30, check=False
+        ).stdout
+        names = [x.split()[1] for x in options.splitlines() if x.startswith("hostname ")]
+        found = [entry for name in names for entry in socket.getaddrinfo(name, None)]
+    except (OSError, UnicodeError, subprocess.TimeoutExpired):
+        return []
+    return list(dict.fromkeys(str(entry[4][0]) for entry in found))
+
+
+def each(hosts: Sequence[Host], work: Callable[[Host], T]) -> list[T]:
+    """In parallel. The error names every host that has failed."""
+    pool = ThreadPoolExecutor(max(len(hosts), 1))
+    futures = [pool.submit(work, host) for host in hosts]
+    pool.shutdown(wait=False)
+    errors = [future.exception() for future in futures]
+    if texts := [str(error) for error in errors if isinstance(error, SetupError)]:
+        raise SetupError("\n".join(texts))
+    return [future.result() for future in futures]

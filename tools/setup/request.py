@@ -1,0 +1,90 @@
+"""The command line of `--setup` and `--add-node`, parsed. Pure."""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from mdcluster.config.clusterips import NODES_MAX, did_you_mean
+from mdcluster.tools.cli.values import UsageError
+
+AGENTS_DIR: Final = "/usr/sbin"
+_TARGET: Final = re.compile(r"(\w[\w.@\\-]*@)?[\w:][\w.:%-]*", re.ASCII)
+_VALUED: Final = ("name", "address", "site", "priority")
+_FLAGS: Final = ("preferred", "spectator")
+_BOOLEANS: Final = {"true": True, "false": False}
+
+Table = dict[str, Any]
+
+
+@dataclass
+class HostSpec:
+    """`[USER@]HOST[,OPTION...]`. line_options: those that go into clusterips as they are."""
+
+    target: str
+    name: str = ""
+    addresses: list[str] = field(default_factory=list)
+    line_options: list[str] = field(default_factory=list)
+    fence: Table = field(default_factory=dict)
+
+
+def parse_hosts(words: Sequence[str]) -> list[HostSpec]:
+    if len(words) > NODES_MAX:
+        raise UsageError(f"{len(words)} hosts are given; a cluster has at most {NODES_MAX}")
+    specs = [_host(word) for word in words]
+    hosts = [spec.target.rpartition("@")[2].lower() for spec in specs]
+    if twice := next((host for host in hosts if hosts.count(host) > 1), None):
+        raise UsageError(f"host {twice} is given twice")
+    return specs
+
+
+def _host(word: str) -> HostSpec:
+    target, *options = word.split(",")
+    if not _TARGET.fullmatch(target):
+        raise UsageError(f"{target!r} is not a host; write [USER@]HOST[,OPTION...]")
+    spec = HostSpec(target)
+    for option in options:
+        key, _, value = option.partition("=")
+        if key.startswith("fence.") and value:
+            spec.fence[key.removeprefix("fence.")] = _BOOLEANS.get(value, value)
+        elif option not in _FLAGS and not (key in _VALUED and re.fullmatch(r"[^\s#]+", value)):
+            known = (*(f"{name}=" for name in _VALUED), *_FLAGS, "fence.KEY=")
+            raise UsageError(
+                f"{target}: bad option {key!r}{did_you_mean(key, known)}; a host takes "
+                f"{', '.join(known)}, and hosts are separated by spaces"
+            )
+        elif key == "name":
+            spec.name = value
+        elif key == "address":
+            spec.addresses.append(value)
+        else:
+            spec.line_options.append(option)
+    return spec
+
+
+def requested_settings(given: Mapping[str, str]) -> Table:
+    """What the options say, as a part of mdcluster.toml. The settings' parser checks the values."""
+    table: Table = {}
+    if "name" in given:
+        table["cluster"] = {"name": given["name"]}
+    if (witness := given.get("witness")) is not None:
+        table["quorum"] = {"etcd": witness.split(",")} if "://" in witness else {"disk": witness}
+        if "disk" in table["quorum"] and not witness.startswith("/"):
+            raise UsageError("--witness takes the absolute path of a disk, or etcd's URLs")
+    if "sites" in given:
+        for site, pattern in _pairs("--sites", given["sites"].split(","), "SITE=GLOB"):
+            table.setdefault("sites", {}).setdefault(site, []).append(pattern)
+    if "fence-agent" in given:
+        command, *words = given["fence-agent"].split(",")
+        agent: Table = {"command": command if "/" in command else f"{AGENTS_DIR}/{command}"}
+        if pairs := _pairs("--fence-agent", words, "AGENT,KEY=VALUE"):
+            agent["options"] = {key: _BOOLEANS.get(value, value) for key, value in pairs}
+        table["fence"] = {"agent": agent}
+    return table
+
+
+def _pairs(option: str, words: Sequence[str], form: str) -> list[tuple[str, str]]:
+    parts = [word.partition("=") for word in words]
+    if not all(key and value for key, _, value in parts):
+        raise UsageError(f"write {option}={form},...; a value cannot contain a comma")
+    return [(key, value) for key, _, value in parts]

@@ -1,0 +1,132 @@
+"""A plan, and the steps that set-up, adding and removing have in common."""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
+
+from mdcluster.config.clusterips import NodeLine, parse_cluster_file
+from mdcluster.config.errors import ConfigError
+from mdcluster.config.settings import Settings
+from mdcluster.control.provision import File, Op, SetupError
+from mdcluster.control.status import ClusterStatus, NodeRole
+from mdcluster.tools.setup import files
+from mdcluster.tools.setup.choices import pick_address
+from mdcluster.tools.setup.hosts import Host, each, resolve
+from mdcluster.tools.setup.request import HostSpec
+
+WAIT_LIMIT_S: Final = 180
+POLL_S: Final = 0.25
+
+
+class Step(NamedTuple):
+    """Every step can be repeated."""
+
+    text: str
+    run: Callable[[], object]
+
+
+@dataclass
+class Plan:
+    """sections: what is shown before the steps. doctor: the host that runs it at the end."""
+
+    doctor: Host
+    steps: list[Step] = field(default_factory=list)
+    sections: dict[str, list[str]] = field(default_factory=dict)
+
+
+def on_each(text: str, hosts: Sequence[Host], op: Op, **args: object) -> Step:
+    return Step(text, lambda: each(hosts, lambda host: host.call(op, **args)))
+
+
+def new_lines(
+    specs: Sequence[HostSpec], hosts: Sequence[Host], others: Sequence[NodeLine] = ()
+) -> list[NodeLine]:
+    """The clusterips lines of these hosts, without keys. Gives each host its node name."""
+    resolved = [[] if spec.addresses else resolve(spec.target) for spec in specs]
+    peers = [node.addresses[0].host for node in others]
+    peers += [
+        a for h, xs in zip(hosts, resolved, strict=True) for a in xs if a in h.survey.addresses
+    ]
+    rows = []
+    for spec, host, found in zip(specs, hosts, resolved, strict=True):
+        own = host.survey.addresses
+        host.name = spec.name or host.survey.hostname
+        far = [peer for peer in peers if peer not in own]
+        address = ",".join(spec.addresses) or pick_address(spec.target, own, found, far)
+        rows.append(" ".join([address, host.name, *spec.line_options]))
+    kept = [files.with_node("", replace(node, keys=(), revoked=False)).strip() for node in others]
+    try:
+        nodes = parse_cluster_file("\n".join([*rows, *kept]), "the planned clusterips").nodes
+    except ConfigError as error:
+        raise SetupError(f"{error}\nuse HOST,name=NAME,address=ADDRESS to correct it") from None
+    return list(nodes[: len(rows)])
+
+
+def fence_options(specs: Sequence[HostSpec], hosts: Sequence[Host]) -> dict[str, object]:
+    nodes = {host.name: spec.fence for spec, host in zip(specs, hosts, strict=True) if spec.fence}
+    return {"fence": {"agent": {"nodes": nodes}}} if nodes else {}
+
+
+def host_tests(
+    settings: Settings, new: Sequence[tuple[Host, NodeLine]], everyone: Sequence[Host]
+) -> Iterator[Step]:
+    """Of the hosts whose daemons do not run yet."""
+    idle = [(host, line) for host, line in new if not host.survey.running]
+
+    def try_network() -> None:
+        for host, line in idle:
+            address = {"host": line.addresses[0].host, "port": line.addresses[0].port}
+            host.call(Op.LISTEN, **address)
+            on_each("", [one for one in everyone if one is not host], Op.CONNECT, **address).run()
+
+    if idle:
+        yield Step("test the network", try_network)
+    if idle and settings.driver.kind == "kernel":
+        yield on_each("run the kernel self-test", [host for host, _ in idle], Op.SELF_TEST)
+
+
+def prepare_watchdog(settings: Settings, hosts: Sequence[Host]) -> Iterator[Step]:
+    if device := settings.fence.watchdog:
+        text = f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec and sleep"
+        yield on_each(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
+
+
+def write_settings(host: Host, text: str) -> None:
+    host.write(File.SETTINGS, text, private=files.has_secrets(text))
+
+
+def reload_all(hosts: Sequence[Host]) -> None:
+    """The writer comes last, so that it changes the voters when all nodes know the change."""
+    status = hosts[0].status()
+    writer = status.writer if status else ""
+    for group in (False, True):
+        each([x for x in hosts if (x.name == writer) == group], lambda x: x.mdcadm("--reload"))
+
+
+def wait_until(hosts: Sequence[Host], reached: Callable[[ClusterStatus], bool], what: str) -> None:
+    end_s = time.monotonic() + WAIT_LIMIT_S
+    for host in hosts:
+        while not ((status := host.status()) and status.writer and reached(status)):
+            if time.monotonic() > end_s:
+                raise SetupError(
+                    f"{host.name} has waited {WAIT_LIMIT_S} s {what}; see mdcadm --why and "
+                    "journalctl -u mdclusterd there, then run this command again"
+                )
+            time.sleep(POLL_S)
+
+
+def wait_joined(hosts: Sequence[Host], settings: Settings) -> Step:
+    """Until all see each other, and every vote can be cast."""
+
+    def joined(status: ClusterStatus) -> bool:
+        up = {x.name for x in status.nodes if x.alive and x.role is not NodeRole.UNKNOWN}
+        witness = status.witness
+        has_witness = bool(witness and witness.uuid and (witness.usable or not witness.votes))
+        return (
+            up >= {host.name for host in hosts}
+            and status.quorum.alive == status.quorum.voters
+            and (has_witness or not settings.quorum.location)
+        )
+
+    return Step("wait for all nodes", lambda: wait_until(hosts, joined, "for all nodes to join"))
