@@ -68,7 +68,8 @@ vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machin
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
-		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients sshd:openssh-server
+		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
+		sshd:openssh-server lintian:lintian
 	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
 	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm
 
@@ -87,15 +88,15 @@ vm-smoke: vm-tools $(READY) ## a two-guest proof and a few other tests, drawn at
 lab: vm-tools $(READY) ## three such machines that stay, with a shell on each (KERNEL=6.1)
 	@$(BIN)/python -m tests.vm.lab up $(if $(KERNEL),--kernel $(KERNEL))
 
-bench: $(READY) ## the figures of docs/PERFORMANCE.md
+bench: $(READY) ## the figures of docs/reference/PERFORMANCE.md
 	@tests/need-tools.sh fio:fio qemu-nbd:qemu-utils
 	$(BIN)/python -m tests.bench
 
-plot: $(READY) ## measure and redraw docs/scale.svg
+plot: $(READY) ## measure and redraw docs/reference/scale.svg
 	@$(BIN)/python -c 'import matplotlib' 2>/dev/null \
 		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[plot]'
 	$(BIN)/python -m tests.bench --part arrays --part nodes --json \
-		| $(BIN)/python -m tests.bench.plot - docs/scale.svg
+		| $(BIN)/python -m tests.bench.plot - docs/reference/scale.svg
 
 fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire for one)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null \
@@ -121,7 +122,7 @@ $(READY): setup.cfg pyproject.toml
 		|| { cat $(VENV)/install.log; exit 1; }
 	@touch $@
 
-generated: $(READY) ## docs/MDADM.md, the page mdcadm(8) and completions, from the table of options
+generated: $(READY) ## docs/reference/MDADM.md, the page mdcadm(8) and completions, from the table of options
 	$(BIN)/python -m mdcluster.tools.pages
 
 .PHONY: deb deb-tools deb-libraries test-debian
@@ -144,14 +145,14 @@ test-debian: tools deb-libraries $(READY) ## unit and cluster tests with the lib
 	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
 	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) $(or $(TESTS),tests/unit tests/cluster)
 
-install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/INSTALL.md)
+install: ## on this host, as root: the package in PREFIX, its commands, what install-host has (see docs/guide/INSTALL.md)
 	rm -rf build
 	$(PYTHON) -m venv $(PREFIX)
 	$(PREFIX)/bin/pip install --disable-pip-version-check --quiet .
 	ln -sf $(addprefix $(PREFIX)/bin/,$(COMMANDS)) /usr/local/bin/
 	$(MAKE) install-host
 
-install-host: ## the unit and the udev rules of this host, as root (see docs/INSTALL.md)
+install-host: ## the unit and the udev rules of this host, as root (see docs/guide/INSTALL.md)
 	$(HOST_FILES) --python $(PREFIX)/bin/python install
 
 uninstall: ## what install has put on this host; its settings and /var/lib/mdcluster stay

@@ -106,7 +106,7 @@ def _has_volatile_cache(path: str) -> bool:
 
 
 def _fast_clock(drift_ppm: int) -> Iterator[str]:
-    """Two hosts could both take themselves for the writer: docs/TIMEOUTS.md, Clocks."""
+    """Two hosts could both take themselves for the writer: docs/reference/TIMEOUTS.md, Clocks."""
     if not _runs("chronyd"):
         return
     files = [path for pattern in CHRONY for path in sorted(ROOT.glob(pattern))]

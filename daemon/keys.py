@@ -24,7 +24,7 @@ def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
     if not file.keyed and not is_one_machine(file):
         yield (
             "clusterips has no keys, so the mesh is neither authenticated nor encrypted; run "
-            "mdclusterd --keygen on each node and append the output to its line (docs/SECURITY.md)"
+            "mdclusterd --keygen on each node and append the output to its line (SECURITY.md)"
         )
 
 

@@ -183,7 +183,7 @@ def _problem(view: NodeView, revoked: set[str]) -> str:
         return ""
     return (
         f"revoking the key of {who} now could get this node fenced: {cause}; {step}, or power "
-        f"{who} off, and reload again (docs/SECURITY.md)"
+        f"{who} off, and reload again (docs/reference/SECURITY.md)"
     )
 
 

@@ -1,6 +1,6 @@
 """``mdcadm --examine-bitmap``: the write-intent bitmaps on members, those of all nodes.
 
-On a member of the cluster each node has a slot of its own (docs/FORMAT.md); they are printed as
+On a member of the cluster each node has a slot of its own (FORMAT.md); they are printed as
 mdadm prints the bitmaps of md's own cluster, with the node's name. On a plain member, or in a
 bitmap file, it is md's bitmap. Source of labels and order: mdadm 4.2, bitmap.c (ExamineBitmap).
 """

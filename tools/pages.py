@@ -1,4 +1,4 @@
-"""What is made of the table of options: docs/MDADM.md, completions, the option part of mdcadm(8).
+"""What is made of the table of options: MDADM.md, completions, the option part of mdcadm(8).
 
 ``make generated`` writes them; a test fails if what is committed is not what this makes.
 """
@@ -43,7 +43,7 @@ _OWN_HEAD: Final = """
 def files() -> dict[str, str]:
     """Paths from the top of the repository, and what is in them."""
     return {
-        "docs/MDADM.md": mdadm_table(),
+        "docs/reference/MDADM.md": mdadm_table(),
         "docs/man/mdcadm.8": _man_page(),
         "tools/completion/mdcadm.bash": _bash(),
         "tools/completion/_mdcadm": _zsh(),
@@ -59,7 +59,7 @@ def main(root: str = ".") -> int:
     return 0
 
 
-# --- docs/MDADM.md ---------------------------------------------------------------------------
+# --- MDADM.md ---------------------------------------------------------------------------
 
 
 def mdadm_table() -> str:

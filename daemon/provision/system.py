@@ -70,7 +70,7 @@ def replace_file(path: Path, text: str, *, private: bool = False) -> None:
 
 
 def prepare_watchdog(device: Path) -> None:
-    """The steps of docs/FENCING.md, Watchdog."""
+    """The steps of docs/guide/FENCING.md, Watchdog."""
     if not device.exists() or Path("/sys/module/softdog").exists():
         replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG)
         run_checked("modprobe", "softdog")

@@ -1,6 +1,6 @@
 """The kinds of events that the daemon tells (`events`), each with what it means.
 
-docs/CONTROL.md shows how they are told.
+docs/reference/CONTROL.md shows how they are told.
 """
 
 from collections.abc import Mapping

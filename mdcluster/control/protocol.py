@@ -4,7 +4,7 @@ Line-delimited JSON (UTF-8) over a unix stream socket. A client sends ``{"id", "
 perhaps with ``"dry_run": true``; the daemon answers with any number of ``waiting`` replies and one
 final ``done`` or ``refused``, each ``{"id", "state", "text", "data"}``. After ``events`` it also
 sends ``{"event": kind, ...}`` lines. The verbs and their arguments are in
-:mod:`mdcluster.control.verbs`; docs/CONTROL.md tells it in prose. Pure, and of the standard
+:mod:`mdcluster.control.verbs`; CONTROL.md tells it in prose. Pure, and of the standard
 library alone: the client starts with it.
 """
 

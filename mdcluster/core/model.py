@@ -2,7 +2,7 @@
 
 Everything here is an immutable value. The same values travel in messages, stand in the
 state directory and in the rings on the members, so their field order is part of the
-protocol (see docs/PROTOCOL.md). All positions and sizes are in sectors of 512 bytes.
+protocol (see docs/internals/PROTOCOL.md). All positions and sizes are in sectors of 512 bytes.
 """
 
 from dataclasses import dataclass, replace

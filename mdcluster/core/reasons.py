@@ -9,7 +9,7 @@ from typing import Self
 
 
 class Code(StrEnum):
-    """Why a request was refused; docs/CONTROL.md explains each."""
+    """Why a request was refused; docs/reference/CONTROL.md explains each."""
 
     BAD_REQUEST = "bad_request"
     PERMISSION_DENIED = "permission_denied"

@@ -11,7 +11,7 @@ no common origin, no bound on the delay of a message. So, on any one clock:
 * whoever must *stop* in time counts ``shrink(span)``: at most ``span`` of true time;
 * whoever must *wait* long enough counts ``stretch(span)``: at least ``span`` of true time.
 
-The layout follows the proof in sanlock's ``timeouts.h``; docs/TIMEOUTS.md tells it in prose.
+The layout follows the proof in sanlock's ``timeouts.h``; TIMEOUTS.md tells it in prose.
 """
 
 import hashlib

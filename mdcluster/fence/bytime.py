@@ -1,7 +1,7 @@
 """Providers that end nobody: a host has certainly stopped, and what it sent has landed by now.
 
 * watchdog: a life that got no more of an I/O lease is reset by the watchdog of its host
-  (docs/TIMEOUTS.md has the proof). Only where every node has one: settings see to that.
+  (docs/reference/TIMEOUTS.md has the proof). Only where every node has one: settings see to that.
 * reboot: a host that shows another boot id has ended its former boot. Only for lives that are
   boots of the kernel, and only as long as no two hosts share one state directory's content.
 

@@ -29,7 +29,7 @@ class Salvage(NamedTuple):
 
 
 def poison(lo_sectors: int, hi_sectors: int) -> bytes:
-    """For these sectors of the array. An on-disk format: docs/FORMAT.md."""
+    """For these sectors of the array. An on-disk format: docs/internals/FORMAT.md."""
     lines = (b"mdcluster: lost sector %020d\n" % n for n in range(lo_sectors, hi_sectors))
     return b"".join(line.ljust(SECTOR_BYTES, b"\xde") for line in lines)
 

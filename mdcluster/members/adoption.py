@@ -3,7 +3,7 @@
 The node that is asked and the writer read the members for themselves and come to the same
 change, or it is refused: what was written to them in between shows. mdadm's rules count
 (Assemble.c): the highest events are the newest, one apart is as good as equal, roles are what
-the newest says. docs/FORMAT.md tells what is kept of a plain array and what is not.
+the newest says. docs/internals/FORMAT.md tells what is kept of a plain array and what is not.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

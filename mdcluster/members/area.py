@@ -261,7 +261,7 @@ def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) ->
         raise NewerFoundError(
             f"{path}: its superblock has events {superblock.events}, newer than the commit "
             f"{writing.entry.stamp.events} to be written: this cluster has lost commits (were "
-            "state directories restored from backups? See docs/TROUBLESHOOTING.md, Lost quorum)"
+            "state directories restored from backups? See TROUBLESHOOTING.md, Lost quorum)"
         )
 
 

@@ -61,7 +61,7 @@ def plain_problem(nonce: Nonce | None, used_since: bool) -> str:
         return ""
     return (
         "mdadm has written to it since the cluster claimed it, so it is left untouched "
-        "(docs/INSTALL.md, Members and auto-assembly)"
+        "(docs/guide/INSTALL.md, Members and auto-assembly)"
     )
 
 

@@ -19,7 +19,7 @@ _FOUND_MAX: Final = 256  # ZFS has up to 128 in each of its labels
 _TAIL_BYTES: Final = 1 << 20
 
 _QUORUM_MAGIC: Final = b"MDCLQDSK"
-_QUORUM_ID: Final = slice(48, 64)  # docs/FORMAT.md
+_QUORUM_ID: Final = slice(48, 64)  # docs/internals/FORMAT.md
 
 _NAMES: Final = {
     "LVM2_member": "an LVM physical volume",

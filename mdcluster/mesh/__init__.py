@@ -14,5 +14,5 @@
 - :mod:`mdcluster.mesh.resolve`   host names
 
 A live connection does not prove a live node: liveness is the core's heartbeat. The mesh only
-says which peers it can send to. The protocol is in ``docs/PROTOCOL.md``.
+says which peers it can send to. The protocol is in ``docs/internals/PROTOCOL.md``.
 """

@@ -144,7 +144,7 @@ def compare(ours: Hello, theirs: Hello) -> Refusal | None:
         return Refusal(
             Reason.TIMINGS,
             f"nodes {theirs.name!r} and {ours.name!r} have different timings; "
-            "make the timings in mdcluster.toml the same on all nodes (see docs/UPGRADE.md)",
+            "make the timings in mdcluster.toml the same on all nodes (see docs/guide/UPGRADE.md)",
         )
     if not (theirs.formed or ours.formed) and theirs.voters_digest != ours.voters_digest:
         return Refusal(

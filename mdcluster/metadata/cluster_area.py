@@ -3,7 +3,7 @@
 The area stands between superblock and data (`layout.AreaLayout` has the offsets): two copies of
 the header written in turn, so that a torn write leaves the other one standing; the rings of
 commits (`rings`); the bitmap slots (`bitmap`). Everything is little endian, versioned,
-checksummed and in blocks of 4 KiB; docs/FORMAT.md has the tables. Pure functions on bytes.
+checksummed and in blocks of 4 KiB; FORMAT.md has the tables. Pure functions on bytes.
 
 Which node's life has which bitmap slot is in the commits; the node table shows it as of the
 header's writing, for people and for a cold start.

@@ -2,7 +2,7 @@
 
 The sizes are those `mdadm --create` would choose (mdadm super1.c validate_geometry1 and
 choose_bm_space, Create.c), except that the data starts late enough for the cluster area and that
-no bad block log is made. docs/FORMAT.md has the table.
+no bad block log is made. docs/internals/FORMAT.md has the table.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 One ring for each voter, written by that voter alone: two lanes of four records, one lane for
 commits of the cluster and one for those of the array, so that many commits of one never push out
 the last of the other. Record `index` of a lane stands at place `index % 4`. Rings help a cold
-start and a reader, never a quorum. Pure functions on bytes; docs/FORMAT.md has the tables.
+start and a reader, never a quorum. Pure functions on bytes; FORMAT.md has the tables.
 """
 
 from __future__ import annotations

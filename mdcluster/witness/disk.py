@@ -1,4 +1,4 @@
-"""The quorum disk: a slot per node on a shared block device or file. docs/FORMAT.md has the layout.
+"""The quorum disk: a slot per node on a shared block device or file. FORMAT.md has the layout.
 
 A register is written to two blocks in turn, so a torn or late write spoils at most one, and the
 newer valid copy is at least the last completed write. Snapshots alternate between two areas.

@@ -1,4 +1,4 @@
-"""etcd as the witness, through its JSON gateway. docs/FORMAT.md has the keys.
+"""etcd as the witness, through its JSON gateway. docs/internals/FORMAT.md has the keys.
 
 Reads are linearizable, which is etcd's default. A write is a transaction on the revision that was
 last read and is never sent again: one whose answer was lost cannot overwrite a later one.

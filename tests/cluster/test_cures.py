@@ -1,4 +1,4 @@
-"""Each cure of `--why` and docs/TROUBLESHOOTING.md: cause the trouble, run the cure, read the data.
+"""Each cure of `--why` and TROUBLESHOOTING.md: cause the trouble, run the cure, read the data.
 
 tests/unit/test_cures.py fails until a new cause has a case here, or an entry in `ELSEWHERE`.
 """

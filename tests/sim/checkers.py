@@ -1,4 +1,4 @@
-"""The invariants of docs/INVARIANTS.md, checked by wall truth wherever the world changes.
+"""The invariants of docs/internals/INVARIANTS.md, checked by wall truth wherever the world changes.
 
 Each method is called by a model at the moment the thing happens; the number of the
 invariant stands in the message. `periodic` compares members now and then.

@@ -1,4 +1,4 @@
-"""md behind error gates (docs/ERROR-GATE.md), moved by the kernel driver's own state machine.
+"""md behind error gates (ERROR-GATE.md), moved by the kernel driver's own state machine.
 
 A path error closes the gate, which then holds all I/O of that member below md: writes stay in
 flight, and reads give no answer. Only a running daemon probes, retries, reports and releases.

@@ -360,7 +360,7 @@ class MdArray:
         return None
 
     def _read_failed(self, leg: Leg) -> None:
-        """A kernel sets it faulty by itself; of the last one it tells nothing (docs/KERNEL.md)."""
+        """A kernel sets it faulty by itself; of the last one it tells nothing (KERNEL.md)."""
         kernel = self.host.world.quirks.kernel_md
         if kernel and leg.device in self.last_copies():
             return

@@ -474,7 +474,7 @@ class ArrayShell(Copying):
 
     def _give_up_if_deadlocked(self, array: MdArray, write) -> None:
         """Without error gates, a node that stops a sync and one that moves a range can wait for
-        each other. The driver's deadline ends that with a reset (docs/KERNEL.md). Any other jam
+        each other. The driver's deadline ends that with a reset (KERNEL.md). Any other jam
         must end without one, so it has no deadline here."""
         if self.md(array.uuid) is not array or write not in array.held or array.moving:
             return

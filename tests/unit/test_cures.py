@@ -10,7 +10,7 @@ TESTS = Path(__file__).parents[1]
 
 
 def test_no_cure_is_forgotten():
-    guide = (TESTS.parent / "docs/TROUBLESHOOTING.md").read_text()
+    guide = (TESTS.parent / "docs/guide/TROUBLESHOOTING.md").read_text()
     procedures = guide[guide.index("## Lost quorum") :]
     headings = re.findall(r"^#+ (.+)", procedures, re.MULTILINE)
     reasons = re.findall(r"^\* \*\*([^,.*]+)", procedures, re.MULTILINE)

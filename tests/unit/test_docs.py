@@ -10,7 +10,7 @@ from tests.sim.planted import PLANTED
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/*/README.md")])
-INVARIANTS = (ROOT / "docs/INVARIANTS.md").read_text(encoding="utf-8")
+INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
 def _named(kind: str) -> list[str]:
@@ -62,11 +62,12 @@ def test_links_lead_to_files_and_headings(page):
 
 def test_readme_links_every_page():
     text = (ROOT / "README.md").read_text(encoding="utf-8")
-    assert [p.name for p in ROOT.glob("docs/*.md") if f"(docs/{p.name}" not in text] == []
+    pages = [p.relative_to(ROOT) for p in ROOT.glob("docs/**/[A-Z]*.md")]
+    assert [page for page in pages if f"({page}" not in text] == []
 
 
 def test_troubleshooting_names_every_cause_of_waiting() -> None:
-    text = (ROOT / "docs/TROUBLESHOOTING.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/guide/TROUBLESHOOTING.md").read_text(encoding="utf-8")
     assert [cause for cause in Cause if f"`{cause}`" not in text] == []
 
 

@@ -148,7 +148,6 @@ WRITERS = {
     "mdcluster/hostfiles.py": "units, rules and manual pages, at installation",
     "daemon/mdstat.py": "the copy of /proc/mdstat in the run directory",
     "daemon/provision/server.py": "its replies, and its lock in the run directory",
-    "daemon/provision/system.py": "the configuration files of --setup",
     "daemon/revocation.py": "the names of revoked nodes, in the state directory",
     "daemon/sandbox.py": "logs and pid files of --sandbox",
     "daemon/sandbox_files.py": "configuration and empty disk images of a new sandbox",

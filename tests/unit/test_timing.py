@@ -174,7 +174,7 @@ def test_the_proof_states_the_main_numbers() -> None:
 
 
 def test_the_manual_names_every_field_default_and_inequality() -> None:
-    text = (Path(__file__).parents[2] / "docs" / "TIMEOUTS.md").read_text()
+    text = (Path(__file__).parents[2] / "docs/reference/TIMEOUTS.md").read_text()
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines()]
     told = {
         name: value
@@ -193,7 +193,7 @@ def test_the_manual_names_every_field_default_and_inequality() -> None:
 
 
 def test_the_example_of_the_manual_is_safe() -> None:
-    text = (Path(__file__).parents[2] / "docs" / "TIMEOUTS.md").read_text()
+    text = (Path(__file__).parents[2] / "docs/reference/TIMEOUTS.md").read_text()
     example = text[text.index("    [timing]\n") :].partition("\n\n")[0]
     values = dict(line.split(" = ") for line in map(str.strip, example.splitlines()[1:]))
     assert violations(Timing(**{name: int(value) for name, value in values.items()})) == []

@@ -1,4 +1,4 @@
-"""The first array of docs/INSTALL.md is mounted after a reboot of all hosts, and after a drill."""
+"""The first array of INSTALL.md is mounted after a reboot of all hosts, and after a drill."""
 
 import json
 

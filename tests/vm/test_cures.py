@@ -1,4 +1,4 @@
-"""The cures of docs/TROUBLESHOOTING.md that need a host of their own; see cluster/test_cures.py."""
+"""The cures of TROUBLESHOOTING.md that need a host of their own; see cluster/test_cures.py."""
 
 import pytest
 

@@ -44,7 +44,7 @@ def assert_all_live(proof: Proof) -> None:
 def test_its_writes_fail_at_last(proof: Proof, when: str) -> None:
     """Somewhere sooner than elsewhere: the member goes, each node waits for its own writes.
 
-    Nobody reads: for a moment that could be out of date (docs/KERNEL.md, limit 1). Not for longer:
+    Nobody reads: for a moment that could be out of date (KERNEL.md, limit 1). Not for longer:
     all end their use of the disk when one does, though it hangs there still.
     """
     cluster = proof.cluster

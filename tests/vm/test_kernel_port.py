@@ -40,5 +40,5 @@ def test_the_whole_port_without_gates(lab, capsys):
 
 @pytest.mark.long
 def test_what_this_kernel_does(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    """Figures are printed, the assertions are those of docs/KERNEL.md."""
+    """Figures are printed, the assertions are those of docs/reference/KERNEL.md."""
     run_inside(lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800)

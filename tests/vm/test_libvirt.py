@@ -1,4 +1,4 @@
-"""The recipes of docs/LIBVIRT.md, with a nested guest that has no operating system."""
+"""The recipes of docs/recipes/LIBVIRT.md, with a nested guest that has no operating system."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/FILE-SYSTEMS.md and docs/LVM.md: a cluster file system beside a volume group.
+"""The recipes of FILE-SYSTEMS.md and LVM.md: a cluster file system beside a volume group.
 
 Both go through a boot of all hosts, growth, a killed daemon, a member failure, the writer's power
 cut and a split network, all but the boot under load.

@@ -1,5 +1,6 @@
 """The Debian package under systemd: install, mount, reinstall under load, reboot, purge."""
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -61,6 +62,17 @@ class Host:
 
     def wait_healthy(self):
         self("until mdcadm --cluster --test >/dev/null; do sleep 1; done", timeout_s=90)
+
+
+def test_lintian_and_the_links_of_the_manual(package, tmp_path, kernel):
+    subprocess.run(["lintian", "--allow-root", "--fail-on=error", package], check=True)
+    subprocess.run(["dpkg-deb", "--extract", package, tmp_path], check=True)
+    links = [
+        page.parent / link
+        for page in tmp_path.rglob("*.md")
+        for link in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text())
+    ]
+    assert links and [link for link in links if not link.exists()] == []
 
 
 def test_life_cycle(package, lab):

@@ -1,4 +1,4 @@
-"""Two nodes serve an array to a third host, which is set up as in docs/EXPORT.md."""
+"""Two nodes serve an array to a third host, which is set up as in docs/recipes/EXPORT.md."""
 
 import json
 import signal

@@ -60,7 +60,7 @@ def install(lab, deb):
 
 
 def readme():
-    ((_, text),) = blocks("../README.md", "On real hosts")
+    ((_, text),) = blocks("README.md", "On real hosts")
     commands = [line.removeprefix("node1# ") for line in text.splitlines()]
     assert len(commands) <= 5
     return commands

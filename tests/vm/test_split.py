@@ -1,4 +1,4 @@
-"""A backup of a busy OCFS2, taken by a spectator from a snapshot, as docs/BACKUP.md describes."""
+"""A backup of a busy OCFS2, taken by a spectator from a snapshot, as BACKUP.md describes."""
 
 import json
 import re

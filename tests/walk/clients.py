@@ -13,7 +13,7 @@ from tests.walk.nodes import LIMIT_S
 
 PAUSE_S = 0.05
 SPECTATOR_LAG_S = 10.0
-"""The bound of docs/SPECTATORS.md."""
+"""The bound of docs/reference/SPECTATORS.md."""
 REJECTED = (errno.EPERM, errno.ESHUTDOWN)
 """The array is read-only or stopping. Unlike an I/O error, that must leave the copies equal."""
 

@@ -59,7 +59,7 @@ def heal_arrays(walk, rng):
 
 
 def _nodes_mended(walk):
-    """Take the actions that docs/TROUBLESHOOTING.md lists; True if none is needed."""
+    """Take the actions that docs/guide/TROUBLESHOOTING.md lists; True if none is needed."""
     waits, nodes = walk.admin.waits(), walk.nodes
     if waits is None:
         return False

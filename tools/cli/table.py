@@ -2,7 +2,7 @@
 
 Source of names, letters and modes: mdadm 4.0 to 4.6, ReadMe.c (long_options, short_opts) and
 mdadm.c (what sets the mode, what is valid in which one). The help, the completions, the man page
-and docs/MDADM.md are made from this table.
+and docs/reference/MDADM.md are made from this table.
 """
 
 from __future__ import annotations

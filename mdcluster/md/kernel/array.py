@@ -3,7 +3,7 @@ taken over while it runs. Blocking.
 
 Each method is called in a thread that may be lost (see :mod:`mdcluster.workers`), those of one
 array one after the other, but for `suspend`. The recipes were tried on Linux 6.1 and 6.12
-(docs/KERNEL.md). Rules of this file:
+(docs/reference/KERNEL.md). Rules of this file:
 
 * metadata is ``external:mdcluster``: the kernel writes no superblock, and holds what must wait;
 * readonly -> frozen -> active is the only way to start without a resync; it stays frozen but while

@@ -1,5 +1,5 @@
 """Whether md of this host's kernel behaves as the driver needs it: tried on loop devices in a few
-seconds (``mdclusterd --self-test``). What each check means stands in docs/KERNEL.md.
+seconds (``mdclusterd --self-test``). What each check means stands in docs/reference/KERNEL.md.
 
 It makes arrays of its own, over files in a temporary folder, by the driver's own means
 (:class:`mdcluster.md.kernel.array.KernelArray`), and touches nothing else. As root.

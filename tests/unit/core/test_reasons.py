@@ -57,7 +57,7 @@ def test_a_reason_can_be_sent_wherever_text_can():
 
 
 def test_every_code_is_documented():
-    manual = (Path(__file__).parents[3] / "docs/CONTROL.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/CONTROL.md").read_text()
     assert [code for code in Code if f"| `{code}` |" not in manual] == []
 
 

@@ -9,7 +9,7 @@ from mdcluster.config.settings import parse_settings
 from mdcluster.fence.corosync import corosync_warnings
 from tests.unit.fence.test_warnings import AGENT, KERNEL, WATCHDOG
 
-MANUAL = (Path(__file__).parents[3] / "docs/COROSYNC.md").read_text()
+MANUAL = (Path(__file__).parents[3] / "docs/recipes/COROSYNC.md").read_text()
 RECIPE = re.search(r"# /etc/corosync/corosync.conf\n(.*?)```", MANUAL, re.S)[1]
 THREE = RECIPE.replace("nodelist {", "nodelist {\nnode {\n}").replace("two_node: 1", "")
 

@@ -31,7 +31,7 @@ for node in node1 node2; do
 done
 echo 1 >$group/enable
 """
-# docs/MULTIPATH.md recommends these two files.
+# docs/recipes/MULTIPATH.md recommends these two files.
 ISCSID_CONF = """\
 node.conn[0].timeo.noop_out_interval = 2
 node.conn[0].timeo.noop_out_timeout = 2

@@ -111,7 +111,7 @@ class Proof:
 
     def fail_data(self, name: str, disk: str) -> None:
         """On this guest the disk takes no more data, but pages of the bitmap, which md does not
-        wait for as it should (docs/KERNEL.md, limit 1)."""
+        wait for as it should (docs/reference/KERNEL.md, limit 1)."""
         self.lab[name].disks[disk].fail_writes(self.data_start(name))
 
     def data_start(self, name: str) -> int:

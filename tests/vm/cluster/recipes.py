@@ -22,7 +22,8 @@ _DIFFERS = "|".join(map(re.escape, IN_THE_LAB))
 
 def blocks(page, heading):
     """(language, text for the lab) of each code block from this heading to the next."""
-    text = (CHECKOUT / "docs" / page).read_text()
+    (path,) = CHECKOUT.glob(page if page == "README.md" else f"docs/*/{page}")
+    text = path.read_text()
     found, inside = [], False
     for block in re.finditer(r"^#+ ([^\n]*)|^```(\w+)\n(.*?)^```", text, re.M | re.S):
         if block[1]:

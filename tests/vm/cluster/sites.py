@@ -39,7 +39,7 @@ session=$(dirname $(grep -l :$0 /sys/class/iscsi_session/*/targetname))
 until name=$(ls $session/device/target*/*/block) && test -b /dev/$name; do sleep 0.3; done
 ln -s /dev/$name /dev/mapper/$0
 """
-# Requests to a silent box fail after 4 to 6 s, as docs/MULTIPATH.md recommends.
+# Requests to a silent box fail after 4 to 6 s, as docs/recipes/MULTIPATH.md recommends.
 ISCSID_CONF = """\
 node.conn[0].timeo.noop_out_interval = 2
 node.conn[0].timeo.noop_out_timeout = 2

@@ -337,7 +337,7 @@ async def test_a_resync_waits_out_an_outage(lab, level):
 
 @pytest.mark.parametrize("chunks", ["clean", "dirty"])
 async def test_write_protection_passes_the_gate(scsi, lab, chunks):
-    """Limit 1 of docs/KERNEL.md. Data writes are still blocked, by md."""
+    """Limit 1 of docs/reference/KERNEL.md. Data writes are still blocked, by md."""
     lab.disks.others[1] = scsi.path
     await started(lab, array())
     if chunks == "dirty":

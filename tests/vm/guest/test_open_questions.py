@@ -1,4 +1,4 @@
-"""What stock kernels do where the driver's rules are at their limits (docs/KERNEL.md).
+"""What stock kernels do where the driver's rules are at their limits (docs/reference/KERNEL.md).
 
 Each test asserts what Linux 6.1 and 6.12 were seen to do, good or bad, so that a kernel which
 differs is noticed, and prints its figures. MEASURE_ROUNDS=25 repeats the races more often.
