@@ -84,6 +84,7 @@ class Examiner:
             )
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._warnings_now()]
+        found += _unlisted_voters(self._view(), config.file)
         found += errors(Topic.FENCING, *of_agent)
         settings = shared_settings(config.running) | {"clusterips": _checksum(config.file)}
         return Checkup(
@@ -146,6 +147,16 @@ def _retrying() -> AsyncRetrying:
         stop=stop_after_attempt(3),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
     )
+
+
+def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
+    unlisted = {x.name for x in view.cluster.voters} - {node.name for node in file.nodes}
+    if unlisted:
+        yield from warnings(
+            Topic.SETTINGS,
+            f"clusterips lacks the voters {', '.join(sorted(unlisted))}; if this lasts, reload all "
+            "nodes, or restore the old names and rename one node at a time",
+        )
 
 
 def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> list[Finding]:

@@ -115,6 +115,19 @@ def test_planted_faults_are_named(cluster):
     assert PASSWORD not in found
 
 
+def test_voters_that_were_all_renamed_at_once_are_named(tmp_path):
+    with ProofCluster(tmp_path) as cluster:
+        cluster.start_all()
+        for daemon in cluster.living:
+            daemon.kill()
+        cluster.daemons = {f"new-{name}": daemon for name, daemon in cluster.daemons.items()}
+        for name, daemon in cluster.daemons.items():
+            daemon.name = name
+        cluster.write_clusterips()
+        cluster.start_all()
+        assert "clusterips lacks the voters a, b, c" in doctor(cluster["new-a"])[1]
+
+
 def test_a_report_has_all_nodes_and_no_secret(cluster, tmp_path):
     writer = cluster.writer()
     victim, other = (one for one in cluster.living if one is not writer)

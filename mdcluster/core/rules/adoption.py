@@ -82,10 +82,11 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
     going = state.sync is not None and state.sync.kind not in LOOKING
     if due is not None or going:
         kind = state.sync.kind if state.sync is not None and going else due
+        option = "--activate" if state.exclusive else "--assemble"
         return Reason(
             Code.BUSY,
             f"{refused}: its members may differ until the pending sync ({kind}) finishes; run "
-            f"mdcadm --assemble {state.name} if it is stopped, then mdcadm --wait {state.name}",
+            f"mdcadm {option} {state.name} if it is stopped, then mdcadm --wait {state.name}",
         )
     if state.degraded and not force:
         return Reason(

@@ -269,7 +269,8 @@ def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> 
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
-        return f"{state.name} is stopped; start it with --assemble --readonly"
+        how = "--activate first" if state.exclusive else "--assemble --readonly"
+        return f"{state.name} is stopped; start it with {how}"
     if change.on and state.former_sectors is not None:
         return Reason(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
