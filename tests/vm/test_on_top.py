@@ -4,6 +4,8 @@ Both go through a boot of all hosts, growth, a killed daemon, a member failure, 
 cut and a split network, all but the boot under load.
 """
 
+import re
+
 import pytest
 
 from tests.vm.cluster.installed import Files, lab_with
@@ -16,6 +18,7 @@ FSCK = {
     "GFS2": "fsck.gfs2 -n /dev/md/data",
     "OCFS2": "fsck.ocfs2 -fn /dev/md/data | tee /tmp/fsck; ! grep '^\\[[A-Z_]*\\]' /tmp/fsck",
 }
+WARNINGS = {"GFS2": "corosync|DLM|dlm", "OCFS2": "O2CB"}
 pytestmark = pytest.mark.kernel("6.12")
 
 
@@ -37,12 +40,11 @@ def set_up(lab, hosts, file_system, lvm):
     node1, node2 = lab.guests
     hosts.create("data", "d1", "d2", options="--assume-clean --size=160M")
     hosts.create("pool", "d3", "d4", options="--assume-clean --size=256M")
-    printed = ""
     if file_system == "GFS2":
         follow(lab, "COROSYNC.md", "Set up corosync")
-        printed += follow(lab, "COROSYNC.md", "Set up the DLM")
-    printed += follow(lab, "FILE-SYSTEMS.md", file_system)
-    assert "corosync" not in printed and "O2CB_HEARTBEAT_THRESHOLD" not in printed  # no warning
+        follow(lab, "COROSYNC.md", "Set up the DLM")
+    follow(lab, "FILE-SYSTEMS.md", file_system)
+    assert not re.search(WARNINGS[file_system], shell(node1, "mdclusterd --check"))
     for heading in (lvm, "Start and stop with the host", "Create and move a volume"):
         follow(lab, "LVM.md", heading)
     shell(node2, "mkfs.ext4 -q /dev/pool/vm1")
