@@ -4,10 +4,12 @@ from pathlib import Path
 
 from mdcluster import blockdev
 from mdcluster.control.provision import Disk
+from mdcluster.errors import MdclusterError
 from mdcluster.fence.pr import Lun, ReservationError
 from mdcluster.members.disks import name_everywhere
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Look, hold, look
+from mdcluster.witness.disk import QuorumDisk
 
 
 def describe(path: str) -> Disk:
@@ -22,7 +24,15 @@ def describe(path: str) -> Disk:
             pass
     device = blockdev.sysfs_dir(path)
     serial = _serial(path, device) if device else ""
-    return Disk(name_everywhere(path), serial, seen.size_bytes, contents, reservable, seen.witness)
+    name, used = name_everywhere(path), bool(seen.witness) and _is_used_witness(path)
+    return Disk(name, serial, seen.size_bytes, contents, reservable, seen.witness, used)
+
+
+def _is_used_witness(path: str) -> bool:
+    try:
+        return bool(QuorumDisk(path).read().registers)
+    except MdclusterError:  # damaged
+        return True
 
 
 def _contents(seen: Look) -> str:

@@ -19,11 +19,13 @@ from mdcluster.control.errors import ControlError
 from mdcluster.control.provision import Completed, Disk, File, SetupError, Survey
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import ArrayArgs, NoArgs, Verb
+from mdcluster.core.reasons import Code
 from mdcluster.daemon.provision import disks, system
 from mdcluster.files import read_bounded
 from mdcluster.md.kernel.selftest import passed, self_test
 from mdcluster.members.look import candidates
 from mdcluster.witness.initialize import initialize
+from mdcluster.witness.port import WitnessError
 
 CONNECT_LIMIT_S = 10
 
@@ -120,7 +122,13 @@ class LocalHost:
         system.prepare_watchdog(Path(device))
 
     def init_witness(self, path: str) -> None:
-        initialize(path)
+        try:
+            initialize(path)
+        except WitnessError as error:
+            if error.refusal.code is not Code.NEEDS_FORCE:
+                raise
+            cure = f"to overwrite it, run mdcadm --init-quorum-disk --force {path}"
+            raise SetupError(f"{error.refusal.cause}; {cure}") from None
 
     def check(self) -> None:
         options = [f"--clusterips={self._files[File.CLUSTERIPS]}"]

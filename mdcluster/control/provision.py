@@ -59,6 +59,7 @@ class Disk(NamedTuple):
     contents: str = ""  # empty if it is blank
     reservable: bool = False
     witness: str = ""  # its ID, if it is a quorum disk
+    witness_used: bool = False
 
 
 class Completed(NamedTuple):

@@ -42,7 +42,7 @@ def test_setup_changes_nothing_unasked(hosts):
     assert "another /etc/clusterips" in hosts.mdcadm("a", *words, "--yes", code=1)
     with (hosts.base / "images/quorum").open("r+b") as witness:
         witness.write(b"somebody's data")
-    assert "contains data" in hosts.mdcadm("a", *words, "--yes", "--force", code=1)
+    assert "run mdcadm --init-quorum-disk" in hosts.mdcadm("a", *words, "--yes", "--force", code=1)
     (hosts.base / "b/down").touch()
     assert "cannot log in to admin@b" in hosts.mdcadm("a", *words, "--yes", code=1)
 
@@ -71,6 +71,8 @@ def test_setup_finishes_after_each_interruption(hosts):
     assert not (hosts.base / "a/mdcluster.toml").stat().st_mode & stat.S_IROTH
     assert [path.read_text() for path in hosts.base.glob("a/*.bak")] == [hosts.settings]
 
+    alone = ["--setup", hosts.spec("c", plug=False), words[4]]
+    assert "another cluster's quorum disk" in hosts.mdcadm("c", *alone, code=1)
     words[3] += ",login=root"
     assert "change fence.agent.options.login" in hosts.mdcadm("c", *words, code=1)
     assert "--add-node" in hosts.mdcadm("c", *words[:2], hosts.spec("c"), "--force", code=1)

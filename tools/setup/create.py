@@ -130,6 +130,11 @@ def _witness_disk(hosts: Sequence[Host], path: str, *, is_new: bool) -> Disk:
     disk = _one_disk(hosts[0], path)
     if not choices.is_stable(disk.path):
         raise SetupError(f"{path} can change at a reboot; name the witness by /dev/disk/by-id")
+    if is_new and disk.witness_used:
+        raise SetupError(
+            f"{path} is another cluster's quorum disk; if that cluster is gone, run mdcadm "
+            "--init-quorum-disk --force on it"
+        )
     views = each(hosts, lambda host: _one_disk(host, disk.path))
     for host, view in zip(hosts, views, strict=True):
         if (view.serial, view.size_bytes, view.witness) != (
