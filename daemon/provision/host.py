@@ -125,7 +125,7 @@ class LocalHost:
         try:
             initialize(path)
         except WitnessError as error:
-            if error.refusal.code is not Code.NEEDS_FORCE:
+            if error.refusal.code != Code.NEEDS_FORCE:
                 raise
             cure = f"to overwrite it, run mdcadm --init-quorum-disk --force {path}"
             raise SetupError(f"{error.refusal.cause}; {cure}") from None
