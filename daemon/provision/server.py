@@ -2,6 +2,7 @@
 
 import fcntl
 import json
+import logging
 import os
 import signal
 import sys
@@ -21,6 +22,7 @@ LOCK_WAIT_S = 300
 
 
 def serve(host: LocalHost) -> int:
+    logging.disable()  # the self-test would report the errors that it injects
     for number in (signal.SIGINT, signal.SIGHUP):  # only the end of the input stops it
         signal.signal(number, signal.SIG_IGN)
     with suppress(BrokenPipeError), open(os.dup(1), "w", encoding="utf-8") as replies:

@@ -407,6 +407,14 @@ class MdArray:
         if not leg.faulty:  # it stays in use: what it has refused ends in an I/O error
             for write in self.held + self.in_flight:
                 write.doomed = write.doomed or leg in write.failed
+                if leg in write.failed:
+                    self._report_diverged(write)
+
+    def _report_diverged(self, write: Write) -> None:
+        """As both drivers: without a bitmap, nothing else would copy the block again."""
+        for leg in () if self.bitmap else (*write.landed, *write.pending):
+            if not leg.in_sync:
+                self.member_error(leg, "accepted a write that failed on the last good member")
 
     def activate(self) -> None:
         """One bit: whatever is held is acknowledged."""

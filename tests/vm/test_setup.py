@@ -26,10 +26,9 @@ ssh-keygen -qt ed25519 -N '' -f /root/.ssh/id_ed25519
 echo StrictHostKeyChecking accept-new >/root/.ssh/config
 """
 KILL_AT = """
+rm -f /tmp/progress; mkfifo /tmp/progress
 {} --yes 2>/tmp/progress & pid=$!
-until grep -q '{}' /tmp/progress; do
-    kill -0 $pid || {{ cat /tmp/progress; exit 1; }}; sleep 0.1
-done
+exec 3</tmp/progress; grep -m1 '^mdcadm: .*{}' <&3
 kill -KILL $pid; ! wait $pid
 """
 STEPS = (

@@ -13,6 +13,7 @@ from mdcluster.md.driver import DriverError, MemberLostError
 from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.admission import Admission
 from mdcluster.md.kernel.attached import Attached, status_of
+from mdcluster.md.kernel.bitmap import Bitmap
 from mdcluster.md.kernel.blocked import BlockedWrites
 from mdcluster.md.kernel.failure import Event, Phase
 from mdcluster.md.kernel.freezer import Freezer
@@ -37,6 +38,7 @@ class Failures:
     blocked: BlockedWrites
     freezer: Freezer
     reads: ReadPolicy
+    bitmap: Bitmap
 
     def committed(self, state: ArrayState) -> None:
         """Close the gates of members that this state has dropped. Never waits.
@@ -216,12 +218,23 @@ class Failures:
             if member.gate:
                 member.gate.refused()
             self.blocked.release_last_copy()  # before 6.7 md's lock is needed for what follows
+            self._report_diverged(member)
             self._acknowledge(member)
         # With this flag md would leave the member out of every later write to a bad block.
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
         member.unblocks += 1
         self._end_standing_in()
+
+    def _report_diverged(self, last: Attached) -> None:
+        """A recovering mirror may have taken the write that fails now, where the recovery has
+        already passed. Without a bitmap nothing would ever copy that block again."""
+        if self.bitmap.slot is not None or "write_error" not in last.dir.flags:
+            return
+        roles = {x for group in self.md.geometry.groups if last.entry.role in group for x in group}
+        for member in self.table.recovering:
+            if member.entry.role in roles and "in_sync" not in member.dir.flags:
+                self.report(member)
 
     def _acknowledge(self, member: Attached) -> None:
         """All its bad blocks; one read shows a page of them, and md remembers BAD_BLOCKS_MAX.

@@ -50,6 +50,26 @@ class NoBitmapSuite:
         assert not any(lab.slot_of(device(0)))
 
     @LEVELS
+    async def test_no_bitmap_recovery_ends_if_it_took_a_failed_write(self, lab, level):
+        last, fresh = device(0), device(2)
+        await lab.start(no_bitmap(level))
+        await out_of_use(lab, device(1))
+        await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(fresh))
+        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+        await lab.driver.limit_sync(ARRAY, HALF)
+        lab.break_writes(last)
+        write = asyncio.create_task(lab.write(0, os.urandom(4096)))
+        await lab.failure_of(last)
+        await lab.driver.unblock(ARRAY, last)
+        await lab.driver.activate(ARRAY)
+        await lab.failure_of(fresh)
+        await lab.driver.fail(ARRAY, fresh)
+        await lab.driver.unblock(ARRAY, fresh)
+        await lab.driver.activate(ARRAY)
+        with pytest.raises(OSError):
+            await write
+
+    @LEVELS
     async def test_no_bitmap_recovery(self, lab, level):
         data = os.urandom(SIZE_SECTORS * SECTOR)
         await lab.start(no_bitmap(level))

@@ -1,5 +1,6 @@
 """Two installed hosts with a quorum disk and a fence agent, on the shipped units and timings."""
 
+import hashlib
 import itertools
 
 from mdcluster.control.verbs import Verb
@@ -163,5 +164,6 @@ class Files:
     def verify(self, guest):
         numbers = range(1, self.acknowledged + 1)
         names = " ".join(f"{self._name}-{n}" for n in numbers)
-        found = guest.run(f"cd {self._directory} && cat {names}", timeout_s=LIMIT_S).out
-        assert found.split() == [str(n + i) for n in numbers for i in range(1000)]
+        found = guest.run(f"cd {self._directory} && cat {names} | md5sum", timeout_s=LIMIT_S)
+        expected = "".join(f"{n + i}\n" for n in numbers for i in range(1000))
+        assert found.out.split()[0] == hashlib.md5(expected.encode()).hexdigest(), found.err
