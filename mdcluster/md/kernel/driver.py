@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
+from mdcluster.blockdev import attribute
 from mdcluster.core.model import (
     ARRAYS_MAX,
     ArrayId,
@@ -807,9 +808,17 @@ def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
 
 
 def _assemble(array: KernelArray, paths: dict[DeviceId, str], slot: int, root: Path) -> None:
-    if not (root / "module/md_mod/parameters/new_array").exists():
-        _load_modules()
+    if not _md_is_loaded(root / "module/md_mod"):
+        _load_modules()  # modprobe also waits for a load that another caller has begun
     array.assemble(paths, slot)
+
+
+def _md_is_loaded(module: Path) -> bool:
+    """`new_array` appears before md is initialized, and writing it then crashes the kernel.
+    Only a loadable module has `holders`, and gets it before its parameters."""
+    if not (module / "parameters/new_array").exists():
+        return False
+    return not (module / "holders").exists() or attribute(module, "initstate") == "live"
 
 
 def _load_modules() -> None:

@@ -80,15 +80,6 @@ class Hosts(VmCluster):
             shell(guest, f"mdcadm --transfer {guest.name}")
         assert self.writer() == guest.name
 
-    def kill_daemon(self, guest, *loads):
-        """systemd must bring it back, and the loads must go on."""
-        shell(guest, "systemctl kill --signal=KILL mdclusterd")
-        self.wait_for(guest, "test $(systemctl show mdclusterd -P NRestarts) = 1")
-        self.wait_for(guest, "systemctl is-active mdclusterd")
-        self.until_all_vote()
-        for load in loads:
-            load.progress()
-
     def lose_member(self, array, *loads, disk="d2"):
         """The disk breaks under these loads, which must go on. It stays faulty."""
         for load in loads:
