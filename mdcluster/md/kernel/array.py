@@ -262,6 +262,10 @@ class KernelArray:
         except DriverError as error:
             log.warning("array %s: cannot protect it from being stopped: %s", self.md.name, error)
 
+    def drop_page_cache(self) -> None:
+        if (opened := self._opened) is not None:
+            opened.drop_page_cache()
+
     def let_go(self) -> None:
         """Of the array, which runs on."""
         if self._opened is not None:

@@ -45,6 +45,7 @@ from mdcluster.md.io_counters import IoCounters, disk_counters
 from mdcluster.md.kernel.admission import PendingError
 from mdcluster.md.kernel.array import KIND, PROBED_S, PROBED_TRY_S, KernelArray
 from mdcluster.md.kernel.block_size import block_bytes_of
+from mdcluster.md.kernel.closes import CloseWatch
 from mdcluster.md.kernel.failure import GatePolicy, Phase
 from mdcluster.md.kernel.flushes import FlushMonitor
 from mdcluster.md.kernel.gate_device import remove_unused_gates
@@ -84,6 +85,13 @@ class _Running:
     sync: KernelSync | None = None
     paused: bool = False  # its gates are to hold all I/O: this node has no lease
     after_crash: bool = False  # the committed sync is the repair after a crash
+    exclusive: bool | None = None  # as committed since it started
+
+    def drop_shared_cache(self) -> None:
+        """Linux would do so at the last close, but the daemon keeps the device open. fsck would
+        otherwise see what udev has read before other nodes changed it."""
+        if not (self.array.md.state.exclusive if self.exclusive is None else self.exclusive):
+            self.array.drop_page_cache()
 
 
 class KernelDriver:
@@ -116,6 +124,7 @@ class KernelDriver:
         self._listeners: list[DriverEvents] = []
         self._unwatched: list[Watch] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        self._closes = CloseWatch()
         self._flushes = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
             lambda array, device, why: self._reporter(array)(device, why, Doubt.NONE),
@@ -188,6 +197,7 @@ class KernelDriver:
             running = _Running(array, self._watch(array))
             self._arrays[state.uuid] = running
             self._unwatched.append(running.watch)
+            self._closes.watch(array.md.device_path, running.drop_shared_cache)
             self._flushes.start()
         if self._gates.enabled:
             await asyncio.to_thread(remove_unused_gates)
@@ -274,6 +284,7 @@ class KernelDriver:
         running = self._of(array)
         await self._run(running.array, running.array.run)
         self._flushes.start()
+        self._closes.watch(running.array.md.device_path, running.drop_shared_cache)
         running.watch.start()
         await self._pause_gates(running)
         if self._read_leases.get(array) == 0:
@@ -391,6 +402,7 @@ class KernelDriver:
             running.array.let_go()
         self._arrays.clear()
         self._flushes.stop()
+        self._closes.close()
         self._gates.close()
 
     # --- members -------------------------------------------------------------------------------
@@ -400,6 +412,7 @@ class KernelDriver:
 
     def committed(self, state: ArrayState) -> None:
         if running := self._arrays.get(state.uuid):
+            running.exclusive = state.exclusive
             running.after_crash = is_repairing(state) and not span_of(state)
             running.array.bad_blocks.suspected = bool(state.suspect)
             running.array.failures.committed(state)

@@ -108,6 +108,10 @@ class MdDevice:
         if fd >= 0:
             os.close(fd)
 
+    def drop_page_cache(self) -> None:
+        """Clean pages only; the writeback of dirty ones begins. Raises OSError."""
+        os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
     def __enter__(self) -> "MdDevice":
         return self
 

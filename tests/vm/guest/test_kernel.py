@@ -727,6 +727,22 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await asyncio.gather(*writes)
         assert await lab.read(CHUNK_BYTES, 8 * BLOCK) == 8 * DATA
 
+    async def test_a_close_drops_what_other_nodes_may_change(self, lab):
+        await lab.start(array())
+
+        def cached_read():
+            with open(lab.driver.device_path(ARRAY), "rb", buffering=0) as device_:
+                return device_.read(BLOCK)
+
+        assert cached_read() != DATA
+        for number in (0, 1):
+            lab.put(member(number).device, 0, DATA)
+        for _ in range(100):
+            await asyncio.sleep(0.1)
+            if cached_read() == DATA:
+                break
+        assert cached_read() == DATA
+
     async def test_the_last_good_member_refuses_writes_while_md_copies(
         self, lab: KernelLab
     ) -> None:
