@@ -16,7 +16,9 @@ MOUNTED = "mountpoint /srv/data && systemctl is-active pool"
 MOUNT_VOLUME = "mkdir -p /srv/vm1; mount /dev/pool/vm1 /srv/vm1"
 FSCK = {
     "GFS2": "fsck.gfs2 -n /dev/md/data",
-    "OCFS2": "fsck.ocfs2 -fn /dev/md/data | tee /tmp/fsck; ! grep '^\\[[A-Z_]*\\]' /tmp/fsck",
+    # fsck.ocfs2 1.8.7 reports DX_TREE_MISSING for a large directory on a plain loop device too.
+    "OCFS2": "fsck.ocfs2 -fn /dev/md/data | tee /tmp/fsck; grep -q 'passes succeeded' /tmp/fsck; "
+    "! grep -P '^\\[(?!DX_TREE_MISSING)' /tmp/fsck",
 }
 WARNINGS = {"GFS2": "corosync|DLM|dlm", "OCFS2": "O2CB"}
 pytestmark = pytest.mark.kernel("6.12")
