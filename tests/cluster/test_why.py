@@ -63,7 +63,7 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
         waiting = json.loads(mdcadm(writer, "--why", "--json").out)["waiting"]
         (told,) = [wait for wait in waiting if wait["cause"] == "superblocks"]
         assert told["subject"] == "r" and "lost commits" in told["reason"]
-        assert "docs/guide/TROUBLESHOOTING.md" in told["reason"]
+        assert "TROUBLESHOOTING.md, Lost quorum" in told["reason"]
 
         for daemon in cluster.daemons.values():
             daemon.kill()
