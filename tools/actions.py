@@ -11,7 +11,6 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from mdcluster.control.arrays import ArrayBrief, ArrayDetail, ArrayList, SnapshotInfo, Started
 from mdcluster.control.client import Client, RefusedError
 from mdcluster.control.credentials import own_credentials, safe_name, user_name
 from mdcluster.control.protocol import Reply, State
@@ -52,6 +51,7 @@ from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.output import Output, device_of
 
 if TYPE_CHECKING:
+    from mdcluster.control.arrays import ArrayBrief, ArrayDetail, Started
     from mdcluster.control.status import ClusterStatus
 
 _MEMBER_VERBS: Final = {
@@ -196,7 +196,7 @@ class Changer:
     def _component_sectors(self, args: GrowArgs) -> int | None:
         if self._dry_run:
             return args.size_sectors
-        return self._client.ask(Verb.DETAIL, ArrayArgs(args.array), ArrayDetail).size_sectors
+        return self._detail(args.array).size_sectors
 
     def misc(self) -> int:
         if self._command.steps[0].action == "adopt":
@@ -279,7 +279,7 @@ class Changer:
         reply = self._send(Verb.ASSEMBLE, args)
         self._done(Verb.ASSEMBLE, reply, self._started(array, reply), array=array)
         if reply.data is not None and not self._dry_run:
-            self._tell_if_elsewhere(build(Started, reply.data, "answer to assemble", strict=False))
+            self._tell_if_elsewhere(_started_of(reply, Verb.ASSEMBLE))
 
     def _tell_if_elsewhere(self, started: Started) -> None:
         """It runs where its members are; whoever asked may sit where one is missing."""
@@ -362,6 +362,8 @@ class Changer:
         if self._dry_run:
             self._done(Verb.SPLIT, reply, text, text, array=array)
             return 0
+        from mdcluster.control.arrays import SnapshotInfo  # noqa: PLC0415
+
         pause_ms = build(SnapshotInfo, reply.data, "answer to split", strict=False).pause_ms
         self._done(Verb.SPLIT, reply, f"{text}; writes paused for {pause_ms} ms.", array=array)
         self.results[-1]["snapshot"] = reply.data
@@ -460,7 +462,7 @@ class Changer:
 
     def _set_bitmap(self, given: dict[str, str]) -> None:
         """As in mdadm, asking for the present state is an error."""
-        array = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail)
+        array = self._detail(self._command.array)
         device = device_of(array.name)
         kind = values.bitmap(given["bitmap"]) if "bitmap" in given else None
         size = given.get("bitmap-chunk")
@@ -536,7 +538,7 @@ class Changer:
         if reply.text not in text and self._command.verbosity > 0:
             self._output.say(reply.text)
         if verb is Verb.CREATE and reply.data is not None:
-            started = build(Started, reply.data, "answer to create", strict=False)
+            started = _started_of(reply, Verb.CREATE)
             if started.nbd_uri:
                 result["nbd_uri"] = started.nbd_uri
                 self._output.say(f"NBD address on this node: {started.nbd_uri}")
@@ -568,7 +570,7 @@ class Changer:
 
     def _check_level(self) -> None:
         if wanted := self._command.given.get("level"):
-            array = self._client.ask(Verb.DETAIL, ArrayArgs(self._command.array), ArrayDetail)
+            array = self._detail(self._command.array)
             if array.level != values.level(wanted):
                 text = f"{device_of(array.name)} is raid{array.level}; its level cannot be changed"
                 raise values.UsageError(text, 1)
@@ -579,7 +581,7 @@ class Changer:
         if wanted in (None, device):
             return
         name = values.without_host(str(wanted))
-        found = self._client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail).name
+        found = self._detail(name).name
         if found != device:
             raise values.UsageError(
                 f"--name={wanted} is {device_of(found)} in this cluster, not {device_of(device)}", 1
@@ -592,7 +594,14 @@ class Changer:
 
     # --- which arrays ----------------------------------------------------------------
 
+    def _detail(self, array: str) -> ArrayDetail:
+        from mdcluster.control.arrays import ArrayDetail  # noqa: PLC0415
+
+        return self._client.ask(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
+
     def _arrays(self) -> tuple[ArrayBrief, ...]:
+        from mdcluster.control.arrays import ArrayList  # noqa: PLC0415
+
         return self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
 
 
@@ -613,6 +622,12 @@ _MODES: Final = {
     Mode.GROW: Changer.grow,
     Mode.MISC: Changer.misc,
 }
+
+
+def _started_of(reply: Reply, verb: Verb) -> Started:
+    from mdcluster.control.arrays import Started  # noqa: PLC0415
+
+    return build(Started, reply.data, f"answer to {verb}", strict=False)
 
 
 def proposal() -> str:
@@ -696,7 +711,7 @@ def started_text(array: str, reply: Reply) -> str:
     """``/dev/md/x has been started with 1 drive (out of 2) and 1 spare.`` (Assemble.c)."""
     if reply.data is None:
         return f"{device_of(array)} has been started."
-    started = build(Started, reply.data, "answer to assemble", strict=False)
+    started = _started_of(reply, Verb.ASSEMBLE)
     text = (
         f"{device_of(started.name)} has been started with {_plural(started.active_disks, 'drive')}"
     )

@@ -16,6 +16,7 @@ from mdcluster.tools import handover
 from mdcluster.tools.cli import grammar
 from mdcluster.tools.cli.checks import SETUP_ACTIONS, check
 from mdcluster.tools.cli.command import Command, Plea
+from mdcluster.tools.cli.options import Mode
 from mdcluster.tools.cli.values import UsageError
 from mdcluster.tools.output import Output, nobody_reads, ready_streams
 
@@ -108,10 +109,8 @@ def _one(command: Command, output: Output) -> int:
         return (query.query if action == "query" else query.badblocks)(command, output)
     if action in SETUP_ACTIONS:
         return int(import_module(".setup.command", __package__).run(command, output))
-    from mdcluster.tools import reports  # noqa: PLC0415
-
     if action == "check-timing":
-        return reports.check_timing(command, output)
+        return int(import_module(".reports", __package__).check_timing(command, output))
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
 
     path = socket_path(command.given.get("socket"))
@@ -124,8 +123,11 @@ def _one(command: Command, output: Output) -> int:
         if action in _WITH_CLIENT:
             module = import_module(f".{_WITH_CLIENT[action]}", __package__)
             return int(module.run(command, client, output))
-        if action in reports.REPORTS:
-            return reports.REPORTS[action](command, client, output)
+        if command.mode is Mode.MISC:
+            from mdcluster.tools.reports import REPORTS  # noqa: PLC0415
+
+            if action in REPORTS:
+                return REPORTS[action](command, client, output)
         from mdcluster.tools.actions import Changer  # noqa: PLC0415
 
         return Changer(command, client, output).run()

@@ -4,9 +4,9 @@
 ...     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
 """
 
+import _socket as socket  # the socket module adds enums that cost a tenth of the start
 import errno
 import os
-import socket
 import time
 from collections.abc import Callable, Iterator
 from types import TracebackType

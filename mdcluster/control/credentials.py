@@ -1,9 +1,9 @@
 """Who is at the other end of the control socket, according to the kernel."""
 
+import _socket as socket  # as in client.py
 import os
 import pwd
 import re
-import socket
 import struct
 from typing import Final, NamedTuple
 

@@ -632,3 +632,12 @@ def test_changes_import_little():
         "mdcluster.tools.assembly",
     }
     assert not slow & set(loaded)
+
+
+def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path) -> None:
+    script = "import sys; from mdcluster.tools.launch import mdcadm; print(mdcadm(), *sys.modules)"
+    command = [sys.executable, "-c", script, f"--socket={path}", "data", "--fail", "/dev/sdb"]
+    with FakeDaemon(path, answers(GOOD)):
+        code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
+    assert code == "0"
+    assert not {"socket", "mdcluster.control.arrays", "mdcluster.tools.reports"} & set(loaded)
