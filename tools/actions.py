@@ -8,6 +8,7 @@ Imports take most of the time of --fail, so what it does not need is imported la
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from mdcluster.control.arrays import ArrayBrief, ArrayDetail, Started
     from mdcluster.control.status import ClusterStatus
 
+_WITNESS_WAIT_S: Final = 10
 _MEMBER_VERBS: Final = {
     "fail": Verb.FAIL,
     "remove": Verb.REMOVE,
@@ -319,6 +321,12 @@ class Changer:
         if status.writer == node and not self._dry_run:
             self._client.call(Verb.FENCE_DRILL, args, dry_run=True)
             self._send(Verb.TRANSFER, NodeArgs(proposal(), status.node))
+            # The witness counts again only when it has acknowledged the new writer.
+            deadline_s = time.monotonic() + _WITNESS_WAIT_S
+            while self._status().quorum.alive < status.quorum.alive:
+                if time.monotonic() > deadline_s:
+                    break
+                time.sleep(0.1)
         with Client(self._client.path, patience_s=0) as client:
             reply = client.call(Verb.FENCE_DRILL, args, self._waiting, dry_run=self._dry_run)
         text = f"fence {node}" if self._dry_run else f"{reply.text}; power it on or reboot it."

@@ -641,3 +641,21 @@ def test_the_executable_fails_a_member_without_the_modules_of_reports(path: Path
         code, *loaded = subprocess.check_output(command, text=True, timeout=30).split()
     assert code == "0"
     assert not {"socket", "mdcluster.control.arrays", "mdcluster.tools.reports"} & set(loaded)
+
+
+def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run: Run, path: Path):
+    alive = [3, 2, 2, 3]
+
+    async def status(request: Request, sink: ReplySink) -> None:
+        quorum = STATUS.quorum._replace(voters=3, needed=2, alive=alive.pop(0))
+        sink.done("", STATUS._replace(writer="b", quorum=quorum))
+
+    async def drill(request: Request, sink: ReplySink) -> None:
+        if alive and not request.dry_run:
+            sink.refused("there would be no quorum without b")
+        else:
+            sink.done("b was fenced after 1 s")
+
+    with FakeDaemon(path, answers({"status": status, "transfer": None, "fence_drill": drill})):
+        code, _, said = run("--fence-drill b")
+    assert (code, alive) == (0, []), said
