@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.cluster.fake_hosts import FakeHosts
+from tests.etcd import Etcd
 from tests.unit.tools import schemas
 
 pytestmark = pytest.mark.cluster
@@ -136,3 +137,19 @@ def test_from_one_node_to_two_and_back(hosts):
     assert nodes(hosts, "b") == {"b"} and not (hosts.base / "a/pid").exists()
     hosts.mdcadm("b", "--activate", "/dev/md/r")
     assert "last voter" in hosts.mdcadm("b", "--remove-node", "b", "--yes", code=1)
+
+
+def test_two_sites_with_etcd_as_the_witness(hosts):
+    with Etcd(hosts.base / "etcd") as etcd:
+        sites = f"--sites=east={hosts.base}/images/e*,west={hosts.base}/images/w*"
+        specs = hosts.spec("a") + ",site=east,preferred", hosts.spec("b") + ",site=west"
+        agent = f"--fence-agent={hosts.base}/bin/fence_process"
+        said = hosts.mdcadm("a", "--setup", *specs, sites, f"--witness={etcd.url}", agent, "--yes")
+        assert "(examined: a, b)" in said
+        create = "-C", "/dev/md/r", "-R", "-l1", "-n2", hosts.image("e1")
+        assert "site east" in hosts.mdcadm("a", *create, hosts.image("e2"), code=1)
+        hosts.mdcadm("a", *create, hosts.image("w1"))
+        hosts.mdcadm("b", "--wait-ready", "/dev/md/r")
+        status = json.loads(hosts.mdcadm("b", "--cluster", "--json"))
+        assert status["witness"]["kind"] == "etcd" and status["writer"] == "a"
+        assert "a was fenced after" in hosts.mdcadm("b", "--fence-drill", "a")
