@@ -102,7 +102,7 @@ def _left_out(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
-    """A failure shows the ends of all consoles, and of what the daemons have logged."""
+    """A failure shows the consoles, the requests to the fence device, and the daemons' logs."""
     outcome: pytest.CallInfo[None]
     outcome = yield  # type: ignore[assignment]
     report = outcome.get_result()  # type: ignore[attr-defined]
@@ -110,6 +110,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
     if report.failed and isinstance(lab, Lab):
         text = "\n\n".join(guest.tail(CONSOLE_LINES) for guest in lab.guests)
         report.sections.append(("consoles", text))
+        asked = (f"{one.by}: {one.action} {one.target}" for one in lab.fence.asked)
+        report.sections.append(("fence device", "\n".join(asked) or "no requests"))
+    hosts = getattr(item, "funcargs", {}).get("hosts")
+    if report.failed and isinstance(hosts, Hosts):
+        report.sections.append(("journals", hosts.logs(LOG_LINES)))
     proof = getattr(item, "funcargs", {}).get("proof")
     if report.failed and isinstance(proof, Proof):
         report.sections.append(("daemons", proof.cluster.logs(LOG_LINES)))
