@@ -29,6 +29,7 @@ from mdcluster.core.events import Erased, NoncesWritten
 from mdcluster.core.messages import Abandon, Prepare, PrepareReply, Probe, ProbeReply
 from mdcluster.core.model import (
     ARRAYS_MAX,
+    ZERO,
     AdoptArray,
     ArrayId,
     Claim,
@@ -76,6 +77,7 @@ class Round:
     done: "Done"
     deadline_ms: int
     wait_ms: int
+    projected: Stamp  # when it began: commits go on during a dry run's round
     message: Prepare | Probe | None = None
     claims: tuple[Claim, ...] = ()
     named_on: NodeId | None = None
@@ -91,6 +93,7 @@ class Rounds:
 
     def __init__(self, env: Env) -> None:
         self._env = env
+        self.projected_at: Callable[[ArrayId], Stamp] = lambda _array: ZERO
         self._term = 0
         self._op = 0
         self.rounds: dict[int, Round] = {}
@@ -185,9 +188,8 @@ class Rounds:
     ) -> Round:
         self._op += 1
         wait_ms = 4 * self._env.timing.retry_min_ms
-        round_ = Round(
-            self._op, kind, array, set(lives), done, self._env.now_ms + deadline_ms, wait_ms
-        )
+        until_ms, projected = self._env.now_ms + deadline_ms, self.projected_at(array)
+        round_ = Round(self._op, kind, array, set(lives), done, until_ms, wait_ms, projected)
         self.rounds[self._op] = round_
         self._env.after((TIMER, str(self._op)), min(wait_ms, deadline_ms))
         return round_

@@ -5,7 +5,9 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.leader.commits import Commits
+from mdcluster.core.leader.evaluation import Evaluation
 from mdcluster.core.leader.keeper import Keeper
+from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.local.departures import Departures
 from mdcluster.core.local.replica import Replica
 from tests.scenarios.runner import Runner
@@ -42,3 +44,21 @@ def test_a_join_with_the_array_of_before_the_fence_is_caught(monkeypatch):
     monkeypatch.setattr(Departures, "still_runs", lambda *_: False)
     path = Path(__file__).with_name("join-after-fence.txt")
     assert Runner(path).run() != path.read_text()
+
+
+def test_a_member_judged_by_a_later_commit_is_caught(monkeypatch):
+    lacks = Preparing._lacks
+
+    def by_the_latest(self, round_, reply, force):
+        round_.projected = self._ledger.projected_at(round_.array)
+        return lacks(self, round_, reply, force)
+
+    monkeypatch.setattr(Preparing, "_lacks", by_the_latest)
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("dry-run-beside-commits.txt")).run()
+
+
+def test_a_refusal_to_forget_an_array_that_is_being_released_is_caught(monkeypatch):
+    monkeypatch.setattr(Evaluation, "_forget_wait", lambda *_: "")
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("forget-lost.txt")).run()

@@ -227,7 +227,8 @@ class Evaluation:
 
         And a device is erased when no node can still use it as the member that it was.
         """
-        if why := activation_wait(self._env, self._membership, state_of(track), change):
+        why = activation_wait(self._env, self._membership, state_of(track), change)
+        if why := why or self._forget_wait(change):
             return why  # for dry runs; a proposal has waited in `unsettled`
         about: Track | None = track
         if isinstance(change, EraseDevice):
@@ -271,7 +272,7 @@ class Evaluation:
         """Why it has to be asked for again ('' if it can be done, or refused, by now)."""
         state = state_of(track)
         if isinstance(state, ClusterState):
-            return self._not_held(state, change)
+            return self._not_held(state, change) or self._forget_wait(change)
         return (
             activation_wait(self._env, self._membership, state, change)
             or self._unheard(state, change)
@@ -326,6 +327,19 @@ class Evaluation:
             return forget_array(state, change)
         name = entry.state.name if entry else f"array {change.array}"
         return Refused(f"{name} is running or starting; --stop it first") if given_up else state
+
+    def _forget_wait(self, change: Change) -> str:
+        """Why a lost array that is stopped or released cannot be forgotten just yet."""
+        if not (isinstance(change, ForgetArray) and change.lost):
+            return ""
+        track = self._tracks().get(change.array)
+        entry = track.committed if track else None
+        if entry is None or not isinstance(entry.state, ArrayState):
+            return ""
+        runs = not entry.state.released and not self._is_left(entry.state, entry.stamp)
+        if runs or self.may_forget(replace(change, stamp=entry.stamp)):
+            return ""
+        return f"{entry.state.name}: waiting for every node to apply the previous change"
 
     def _is_going(self, track: Track) -> bool:
         """Whether the commit that forgets the array is under way: nothing begins in it any more."""

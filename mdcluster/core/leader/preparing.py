@@ -96,6 +96,7 @@ class Preparing:
         self.degraded_wait_ms: Callable[[], int] = lambda: 0  # likewise
         self._ties = Ties(env, rounds)
         self._short_since: dict[ArrayId, tuple[str, int]] = {}  # the start that waits for members
+        rounds.projected_at = ledger.projected_at
         rounds.missed_stop = self._missed_stop
         rounds.awaits_readonly = self._awaits_readonly
 
@@ -304,6 +305,8 @@ class Preparing:
                 problem += "; to destroy the array, use --zero-superblock on its members"
             if problem:
                 self.commits.round_failed(track, "refused", f"{state.name}: {problem}")
+            elif busy := self.commits.evaluation.unsettled(track, change):
+                self.commits.round_failed(track, "waiting", busy)
             else:
                 self.commits.round_done(track, ())
 
@@ -344,10 +347,9 @@ class Preparing:
 
     def _old_copies(self, round_: Round) -> Accepted:
         """Each with the oldest commit that any node has found on it."""
-        projected = self._ledger.projected_at(round_.array)
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         oldest = dict(sorted(shown, reverse=True))
-        return tuple(sorted(pair for pair in oldest.items() if pair[1] < projected))
+        return tuple(sorted(pair for pair in oldest.items() if pair[1] < round_.projected))
 
     def try_open(
         self,
@@ -405,12 +407,11 @@ class Preparing:
             after = apply_change(state, failure, others=())
             assert not isinstance(after, Refused)  # _failures has tried them
             state = after
-        projected = self._ledger.projected.get(round_.array, ZERO)
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
         for device, stamp in sorted(shown, key=lambda pair: (pair[1], pair[0])):
             member = state.member(device)
-            if stamp >= projected or member is None or member.state is MemberState.SPARE:
+            if stamp >= round_.projected or member is None or member.state is MemberState.SPARE:
                 continue
             failure = FailMember(state.uuid, device, "outdated; other members have newer data")
             after = apply_change(state, failure, others=())
@@ -430,12 +431,11 @@ class Preparing:
     def _lacks(self, round_: Round, reply: Reply, force: bool) -> Missing:
         """A member older than the known projection is missing, too, but with --force."""
         missing = dict(reply.missing)
-        projected = self._ledger.projected.get(round_.array, ZERO)
         for device, stamp in reply.found:
-            if stamp < projected and not force:
+            if stamp < round_.projected and not force:
                 missing[device] = (
                     f"it is an old copy: its superblock has events {stamp.events}, expected at "
-                    f"least {projected.events}"
+                    f"least {round_.projected.events}"
                 )
         return missing
 
