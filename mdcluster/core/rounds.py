@@ -77,11 +77,11 @@ class Round:
     done: "Done"
     deadline_ms: int
     wait_ms: int
-    projected: Stamp  # when it began: commits go on during a dry run's round
     message: Prepare | Probe | None = None
     claims: tuple[Claim, ...] = ()
     named_on: NodeId | None = None
     replies: dict[Life, Reply] = field(default_factory=dict)
+    projected: Stamp = ZERO  # when it began: commits go on during a dry run's round
 
 
 Done = Callable[[Round, str], None]
@@ -188,8 +188,10 @@ class Rounds:
     ) -> Round:
         self._op += 1
         wait_ms = 4 * self._env.timing.retry_min_ms
-        until_ms, projected = self._env.now_ms + deadline_ms, self.projected_at(array)
-        round_ = Round(self._op, kind, array, set(lives), done, until_ms, wait_ms, projected)
+        round_ = Round(
+            self._op, kind, array, set(lives), done, self._env.now_ms + deadline_ms, wait_ms
+        )
+        round_.projected = self.projected_at(array)
         self.rounds[self._op] = round_
         self._env.after((TIMER, str(self._op)), min(wait_ms, deadline_ms))
         return round_
