@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from tests.cluster.fake_hosts import FakeHosts
+from tests.cluster.test_quick_start import wait_for
 from tests.etcd import Etcd
 from tests.unit.tools import schemas
 
@@ -150,6 +151,10 @@ def test_two_sites_with_etcd_as_the_witness(hosts):
         assert "site east" in hosts.mdcadm("a", *create, hosts.image("e2"), code=1)
         hosts.mdcadm("a", *create, hosts.image("w1"))
         hosts.mdcadm("b", "--wait-ready", "/dev/md/r")
-        status = json.loads(hosts.mdcadm("b", "--cluster", "--json"))
-        assert status["witness"]["kind"] == "etcd" and status["writer"] == "a"
+
+        def status():
+            return json.loads(hosts.mdcadm("b", "--cluster", "--json"))
+
+        assert status()["witness"]["kind"] == "etcd"
+        wait_for(lambda: status()["writer"] == "a")  # b may win the first election
         assert "a was fenced after" in hosts.mdcadm("b", "--fence-drill", "a")

@@ -62,3 +62,9 @@ def test_a_refusal_to_forget_an_array_that_is_being_released_is_caught(monkeypat
     monkeypatch.setattr(Evaluation, "_forget_wait", lambda *_: "")
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("forget-lost.txt")).run()
+
+
+def test_a_stop_that_ignores_an_adoption_is_caught(monkeypatch):
+    monkeypatch.setattr(Departures, "prepares", lambda *_: None)
+    path = Path(__file__).with_name("shutdown-during-adoption.txt")
+    assert Runner(path).run() != path.read_text()

@@ -578,6 +578,9 @@ class MdArray:
         """For a pass; returns what stands against it. A merge writes the whole own slot."""
         if not self.bitmap:
             return "the array has no bitmap"
+        # md will mark a failed write when it ends; the kernel driver does so now.
+        for write in self.in_flight + self.held:
+            mask |= bool(write.failed) << write.block
         self.sync_bits |= self.whole(mask)
         failed = self._set_bits(mask | self.own_bits() * merges)
         for leg in failed:

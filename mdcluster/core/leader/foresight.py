@@ -134,16 +134,15 @@ class Foresight:
         if (stop := self._stop_before(ask.change)) is not None:
             made = [stop, *made]
             before = as_reported(before) if isinstance(before, ArrayState) else before
-        early = self._commits.evaluation.too_early(track, ask.change)
-        refusal = early and Reason(Code.BUSY, early)
         state = before if isinstance(before, ArrayState) else None
         kind, asked = self._preparing.need(ask.change, state) or ("", set())
         runners = opened.runners if opened else ()
         if isinstance(ask.change, CreateArray | AdoptArray):
             runners = tuple(sorted(asked))
         after = self._commits.evaluation.evaluate(track, ask, runners, made)
-        if refusal or isinstance(after, Refused):
-            return refusal or after.why  # type: ignore[union-attr]
+        if isinstance(after, Refused):
+            early = self._commits.evaluation.too_early(track, ask.change)
+            return Reason(Code.BUSY, early) if early else after.why
         must = {life for s in (before, after) if isinstance(s, ArrayState) for life in s.running}
         return Outlook(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
 
@@ -162,6 +161,8 @@ class Foresight:
         if busy:
             waits.append(f"{busy} earlier change(s) in the queue")
         for ask in asks:
+            if early := self._commits.evaluation.too_early(track, ask.change):
+                waits.append(early)
             if term := self._commits.evaluation.term_needed(ask.change):
                 waits.append(f"an election for a term above {term}: the writer steps down first")
         return list(dict.fromkeys(waits))

@@ -249,7 +249,8 @@ class Departures:
         self.kept.pop(ev.array, None)
         self._replica.left(ev.array)
         self._leaving.discard(ev.array)
-        if not self._replica.is_gone(ev.array):
+        # A released array that has been prepared since is being adopted again.
+        if ev.array in self._prepared or not self._replica.is_gone(ev.array):
             self.propose_left(ev.array, self._stay(ev.array), clean=clean)
 
     def array_kept(self, ev: ArrayKept) -> None:
