@@ -6,6 +6,7 @@ progress: only then may a cluster write to a device with another cluster's heade
 """
 
 import errno
+import hashlib
 from collections.abc import Callable
 from typing import Final
 
@@ -50,6 +51,7 @@ class Ownership:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         self.on_refused: Callable[[Identity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[Identity, int] = {}
+        self._passed: dict[str, tuple[str | None, bytes]] = {}  # by path: for whom, which headers
 
     def check(self, path: str, identity: Identity | None = None) -> None:
         """Raise AdoptedError if another cluster owns the device. An unreadable one passes.
@@ -59,10 +61,15 @@ class Ownership:
         ours = self.cluster_uuid()
         try:
             with DeviceReader(path) as device:
-                header, _ = newest_header(header_copies(device, []), path)
+                copies = header_copies(device, [])
+            read = ours, hashlib.sha256(b"".join(copies)).digest()
+            if self._passed.get(path) == read:
+                return
+            header, _ = newest_header(copies, path)
         except MetadataError:
             return
         if header is None or str(header.cluster_uuid) == ours:
+            self._passed[path] = read
             return
         seen = look(path, probe=False)
         if identity in (None, seen.identity) and (owner := other_cluster(seen, ours)):

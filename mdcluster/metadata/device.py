@@ -16,6 +16,7 @@ import os
 import stat
 import struct
 import sys
+import threading
 import time
 from collections.abc import Callable
 from types import TracebackType
@@ -37,7 +38,10 @@ READ_ATTEMPTS: Final = 5
 READ_PAUSE_S: Final = 0.001
 """Doubled after each attempt: a commit on a member takes a few milliseconds."""
 
+KEPT_BUFFER_BYTES: Final = 64 * 1024
+
 T = TypeVar("T")
+_per_thread = threading.local()
 
 _DIRECT_REFUSED: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 REJECTED: Final = (errno.EREMOTEIO, errno.ENODATA, errno.ENOSPC, errno.EILSEQ, errno.EPERM)
@@ -54,6 +58,16 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
         if exc.errno not in _DIRECT_REFUSED:
             raise
     return os.open(path, flags), False
+
+
+def _aligned(length_bytes: int) -> memoryview:
+    """A buffer for O_DIRECT, valid until this thread asks for the next. A small one is reused:
+    mapping it costs more than the I/O."""
+    if length_bytes > KEPT_BUFFER_BYTES:
+        return memoryview(mmap.mmap(-1, length_bytes))
+    if not hasattr(_per_thread, "buffer"):
+        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES)
+    return memoryview(_per_thread.buffer)[:length_bytes]
 
 
 def _size_bytes(fd: int) -> int:
@@ -196,7 +210,7 @@ class DeviceReader(_Device):
         if not length_bytes:
             return b""
         parts = bytearray()
-        with mmap.mmap(-1, length_bytes) as buffer:
+        with _aligned(length_bytes) as buffer:
             try:
                 if not self.direct:
                     os.posix_fadvise(self._fd, offset_bytes, length_bytes, os.POSIX_FADV_DONTNEED)

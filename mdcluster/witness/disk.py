@@ -8,6 +8,7 @@ import hashlib
 import os
 import struct
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 from uuid import UUID, uuid4
 
@@ -41,6 +42,13 @@ def _unseal(block: bytes) -> bytes | None:
     payload = block[_FRAME.size : _FRAME.size + length]
     valid = (magic, version, digest) == (MAGIC, VERSION, hashlib.sha256(payload).digest())
     return payload if valid else None
+
+
+@lru_cache(maxsize=32)
+def _register_in(block: bytes) -> Register | None:
+    """Cached: from one read to the next, at most a few blocks change."""
+    payload = _unseal(block)
+    return CODEC.decode_as(Register, payload) if payload else None
 
 
 def _slot_offset(slot: int) -> int:
@@ -116,7 +124,7 @@ class QuorumDisk:
 
     def _register(self, slot: int, raw: bytes) -> Register | None:
         blocks = [raw[at : at + BLOCK] for at in _COPIES]
-        copies = [CODEC.decode_as(Register, data) for data in map(_unseal, blocks) if data]
+        copies = list(filter(None, map(_register_in, blocks)))
         if not copies and blocks[1] == _BLANK:
             return None  # no write was ever completed
         if len({copy.record.node for copy in copies}) != 1:

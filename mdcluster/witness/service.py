@@ -89,10 +89,12 @@ class Witnesses:
         return self._clients[key]
 
     async def _watch(self, settings: Quorum) -> None:
-        quota_due_s = 0.0
+        quota_due_s, told = 0.0, None
         while settings.location or self._clients:
             if settings.location and self._cluster().uuid:
-                self._feed(await self._identify(settings))
+                found = await self._identify(settings)
+                if found != told:
+                    self._feed(told := found)
             if settings.etcd and time.monotonic() >= quota_due_s:
                 quota_due_s = time.monotonic() + QUOTA_CHECK_S
                 self._spawn(self._check_quota(settings))

@@ -8,8 +8,9 @@ Each access writes this node's record and then reads all records (Gafni and Lamp
 * It acknowledges a writer's heartbeat round and snapshot if no record has a higher term.
 * A writer that has needed the witness for `NEEDED_MS` claims a long lease there, which
   outlasts a path failover. The witness then counts for every heartbeat round that this covers.
-* etcd keeps a revision of each write. So while the hosts have a quorum by themselves, the writer
-  skips most heartbeats there. It still stores each commit, and resumes after one missed round.
+* While the hosts have a quorum by themselves, the writer skips most heartbeats there: each costs
+  I/O, and etcd keeps a revision of it. It still stores each commit, and resumes after one missed
+  round.
 * A node has one access in flight per witness, however long that takes.
 """
 
@@ -29,7 +30,8 @@ if TYPE_CHECKING:
 
 TIMER = "witness"
 IDLE_HEARTBEATS = 4
-"""A follower that hears its writer reads the witness this rarely, to report on its health."""
+"""A follower that hears its writer reads the witness this rarely, to report on its health. The
+writer renews its record on an unneeded quorum disk as rarely."""
 NEEDED_MS = 6000
 SPARSE_HEARTBEATS = 40
 """The writer renews its record on an unneeded etcd this rarely."""
@@ -113,8 +115,8 @@ class WitnessVoter:
         """The time between two renewals of the writer's record while it is not needed, or 0."""
         cluster = self._node.ledger.cluster
         assert cluster.witness is not None
-        is_sparse = cluster.witness.kind == "etcd" and cluster.level >= SPARSE_SINCE
-        return SPARSE_HEARTBEATS * self._env.timing.heartbeat_ms * is_sparse
+        beats = SPARSE_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
+        return beats * self._env.timing.heartbeat_ms * (cluster.level >= SPARSE_SINCE)
 
     def _may_skip(self, link: Link, intent: Intent) -> bool:
         """Only a heartbeat that brings nothing new, and only after a calm `_sparse_ms`."""

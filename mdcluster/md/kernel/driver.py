@@ -53,6 +53,7 @@ from mdcluster.md.kernel.gates import Gates
 from mdcluster.md.kernel.notes import read_notes
 from mdcluster.md.kernel.openers import find_opener
 from mdcluster.md.kernel.read_only import block_reads
+from mdcluster.md.kernel.sentinel import Sentinel
 from mdcluster.md.kernel.state import DEVICES_S, kernel_version
 from mdcluster.md.kernel.sync import KernelSync, next_dirty
 from mdcluster.md.kernel.sysfs import SYS, ArrayDir, external_arrays
@@ -124,6 +125,7 @@ class KernelDriver:
         self._listeners: list[DriverEvents] = []
         self._unwatched: list[Watch] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        self._sentinel = Sentinel()
         self._closes = CloseWatch()
         self._flushes = FlushMonitor(
             lambda: (running.array for running in self._arrays.values()),
@@ -268,7 +270,10 @@ class KernelDriver:
                     listener.bad_sectors(array, found, device)
 
         return Watch(
-            target, self._reporter(array), lambda *report: _in_loop(loop, partial(tell, *report))
+            target,
+            self._reporter(array),
+            lambda *report: _in_loop(loop, partial(tell, *report)),
+            self._sentinel,
         )
 
     def _reporter(self, array: ArrayId) -> Report:

@@ -5,7 +5,9 @@ to every member that was written since the last one.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+import os
+import threading
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -14,6 +16,7 @@ from mdcluster.core.model import ARRAYS_MAX, ArrayId, DeviceId
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached, flush, status_of
+from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 from mdcluster.metadata.device import REJECTED
 from mdcluster.workers import AccessLateError, Workers
 
@@ -34,6 +37,7 @@ class FlushMonitor:
         self._report = report
         self._deadline_ms = deadline_ms
         self._workers = Workers(2 * ARRAYS_MAX)
+        self._counters = _WriteCounters()
         self._flushed_sectors: dict[Attached, int] = {}
         self._flushing: dict[Attached, asyncio.Task[None]] = {}
         self._task: asyncio.Task[None] | None = None
@@ -45,6 +49,7 @@ class FlushMonitor:
         for task in filter(None, (self._task, *self._flushing.values())):
             task.cancel()
         self._task = None
+        self._counters.read(())
 
     async def _run(self) -> None:
         while True:
@@ -53,7 +58,7 @@ class FlushMonitor:
             members = {
                 m: array for array in arrays for m in array.table.members.values() if _in_use(m)
             }
-            written = await asyncio.to_thread(_sectors_written, members)
+            written = await asyncio.to_thread(self._counters.read, members)
             self._flushed_sectors = {m: self._flushed_sectors.get(m, 0) for m in members}
             for member, sectors in written.items():
                 is_due = sectors is None or sectors != self._flushed_sectors[member]
@@ -80,13 +85,36 @@ def _in_use(member: Attached) -> bool:
     return member.entry.role >= 0 and not member.failed
 
 
-def _sectors_written(members: Iterable[Attached]) -> dict[Attached, int | None]:
-    """None for a member whose I/O the kernel does not count."""
-    written = {}
-    for member in members:
-        with suppress(DriverError):  # it is being removed
-            written[member] = member.dir.sectors_written if member.dir.is_counted else None
-    return written
+class _WriteCounters:
+    """Holds each member's `stat` open, and parses it only when it has changed."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._fds: dict[Attached, int] = {}
+        self._last: dict[Attached, tuple[bytes, int | None]] = {}
+
+    def read(self, members: Collection[Attached]) -> dict[Attached, int | None]:
+        """Sectors written; None for a member whose I/O the kernel does not count."""
+        written = {}
+        with self._lock:
+            for member in members:
+                with suppress(OSError, DriverError):  # it is being removed
+                    written[member] = self._sectors(member)
+            for member in self._fds.keys() - written:
+                os.close(self._fds.pop(member))
+                self._last.pop(member, None)
+        return written
+
+    def _sectors(self, member: Attached) -> int | None:
+        if member not in self._fds:
+            try:
+                self._fds[member] = os.open(member.dir.block / "stat", os.O_RDONLY | os.O_CLOEXEC)
+            except FileNotFoundError:
+                return None
+        text = os.pread(self._fds[member], READ_BYTES_MAX, 0)
+        if member not in self._last or self._last[member][0] != text:
+            self._last[member] = text, member.dir.sectors_written if member.dir.is_counted else None
+        return self._last[member][1]
 
 
 def _flush(member: Attached) -> str:

@@ -31,6 +31,10 @@ class NameLink:
                     *(self._md.name, self._path, self._path.resolve(), device),
                 )
 
+    @property
+    def is_contested(self) -> bool:
+        return self._contested
+
     def claim_if_free(self) -> None:
         """Take the name once the other array has stopped. Call it periodically: udev removes that
         array's link a little later, even if it is ours by then."""

@@ -1,22 +1,22 @@
 """What the kernel's md tells of one array by itself: failures, and writes that it holds.
 
-Two threads an array, for either may wait long:
+The sentinel's thread reads the array's files when it may have changed. What they call for may wait
+long, so each of these jobs gets a thread for as long as it has work:
 
-* the watcher polls `state`, `unacknowledged_bad_blocks` and `errors` of each member, looks whether
-  its device is there, and tells each failure once. md notifies most of it at once; a look every
-  LOOK_MS catches the rest.
+* the watcher reads `state`, `unacknowledged_bad_blocks` and `errors` of each member, looks whether
+  its device is there, and tells each failure once.
 * the responder answers a write-pending that came by itself (the first write, the end of a sync):
   only of an array that was activated, and only after two samples SAMPLE_GAP_S apart in which
-  nothing was failed, in flight or being repeated. It writes `array_state` in a thread of its own
-  because whoever changes the array may wait for that very answer while holding md's lock.
+  nothing was failed, in flight or being repeated. Whoever changes the array may wait for that very
+  answer while holding md's lock.
+* an array that another program has unfrozen is frozen again. That may wait for a failed write,
+  which only the watcher can report.
 """
 
 import contextlib
 import os
 import re
-import select
 import threading
-import weakref
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -27,10 +27,10 @@ from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached, status_of
 from mdcluster.md.kernel.failure import Phase
 from mdcluster.md.kernel.read_errors import failed_reads, kernel_log
+from mdcluster.md.kernel.sentinel import LOOK_MS, Sentinel, Subscribe
 from mdcluster.md.kernel.state import SAMPLE_GAP_S
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 
-LOOK_MS: Final = 200
 RETRY_MS: Final = 1
 """Doubles while writes wait for an answer: md notifies write-pending only once."""
 _WELL: Final = {
@@ -46,65 +46,77 @@ DriverEvents.member_failed."""
 
 
 class Watch:
-    """The two threads of one array, from `start` to `stop`."""
+    """Watches one array, from `start` to `stop`."""
 
     def __init__(
         self,
         array: KernelArray,
         report: Report,
         report_bad_sectors: Callable[[Ranges, DeviceId | None], None] = lambda *_: None,
+        sentinel: Sentinel | None = None,
     ) -> None:
         self._array = array
         self._report_bad_sectors = report_bad_sectors
         self._marks: list[tuple[tuple[int, int], ...]] = []
         self._report = report
         self._told: dict[DeviceId, tuple[Doubt, int]] = {}
-        self._starting = threading.Lock()
         self._closing = threading.Event()
         self._wrote = False
-        self._refreezing = False
-        self._wake_r, self._wake_w = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        weakref.finalize(self, _close, self._wake_r, self._wake_w)  # anybody may wake it until then
-        self._threads = [
-            threading.Thread(target=self._watch, name=f"watch {array.md.dir.name}", daemon=True),
-            threading.Thread(target=self._respond, name=f"answer {array.md.dir.name}", daemon=True),
-        ]
+        self._sentinel = sentinel or Sentinel()
+        self._signs = _Signs(array)
+        self._watcher = _Job(f"watch {array.md.dir.name}", self._watch)
+        self._responder = _Job(f"answer {array.md.dir.name}", self._respond)
+        self._refreezer = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
 
     def start(self) -> None:
         """A second call only wakes the watcher."""
         self._array.table.members_changed = self._array.table.failure_due = self.wake
-        with self._starting:
-            for thread in self._threads:
-                if thread.ident is None:
-                    thread.start()
-        self.wake()
+        self._sentinel.add(self)
+        if self._closing.is_set():
+            self._sentinel.remove(self)
 
     def stop(self) -> None:
-        """Ask both to end; they do so at their next look."""
+        """A job that is under way ends at its next look."""
         self._closing.set()
-        self.wake()
+        self._sentinel.remove(self)
 
     def wake(self) -> None:
         """Look again now: the members have changed."""
-        with contextlib.suppress(OSError):
-            os.write(self._wake_w, b"w")
+        self._sentinel.wake(self)
+
+    def check(self, subscribe: Subscribe) -> bool:
+        """Start the jobs that are due. Returns whether to check again without a notification."""
+        array = self._array
+        members = array.table.members
+        troubled = (
+            self._signs.seen(members, subscribe)
+            or any(member.held_at_gate for member in members.values())
+            or bool(self._told or array.bad_blocks.unreadable)
+            or array.link.is_contested
+        )
+        pending = unfrozen = False
+        with contextlib.suppress(OSError, DriverError):  # the array is being stopped
+            pending, unfrozen = self._signs.is_write_pending, array.freezer.was_unfrozen
+        if troubled:
+            self._watcher.run()
+        if pending and array.admission.activated:
+            self._responder.run()
+        if unfrozen:
+            self._refreezer.run()
+        # md counts the read errors of its own sync without a word.
+        unannounced = array.freezer.syncing or not self._signs.notified
+        return troubled or pending or unfrozen or unannounced
+
+    def close(self) -> None:
+        self._signs.close()
 
     # --- failures ------------------------------------------------------------------------------
 
     def _watch(self) -> None:
-        signs = _Signs(self._wake_r)
-        try:
-            while not self._closing.is_set():
-                members = self._array.table.members
-                due = any(member.held_at_gate for member in members.values())
-                if signs.seen(members) or self._told or due:
-                    self.look()
-                self._check_frozen()
-                self._check_rewritten()
-                self._array.link.claim_if_free()
-                signs.wait()
-        finally:
-            signs.close()
+        if not self._closing.is_set():
+            self.look()
+            self._check_rewritten()
+            self._array.link.claim_if_free()
 
     def _check_rewritten(self) -> None:
         if not self._array.bad_blocks.unreadable:
@@ -115,17 +127,9 @@ class Watch:
                 self._report_bad_sectors(rewritten, None)
             self._marks = marks
 
-    def _check_frozen(self) -> None:
-        """Freezing may wait for a failed write that only this thread can report."""
-        with contextlib.suppress(DriverError):  # the array is being stopped
-            if not self._refreezing and self._array.freezer.was_unfrozen:
-                self._refreezing = True
-                threading.Thread(target=self._refreeze, name="refreeze", daemon=True).start()
-
     def _refreeze(self) -> None:
         with contextlib.suppress(DriverError):  # retried at the next look
             self._array.freezer.refreeze()
-        self._refreezing = False
 
     def look(self) -> None:
         """Tell what has failed since the last look."""
@@ -180,29 +184,13 @@ class Watch:
     # --- writes that wait ----------------------------------------------------------------------
 
     def _respond(self) -> None:
-        while not self._closing.is_set():
-            try:
-                fd = os.open(self._array.md.dir.path / "array_state", os.O_RDONLY | os.O_CLOEXEC)
-            except OSError:
-                return  # the array is gone
-            try:
-                self._answer_until_gone(fd)
-            except (OSError, DriverError):
-                self._closing.wait(LOOK_MS / 1000)
-            finally:
-                os.close(fd)
-
-    def _answer_until_gone(self, fd: int) -> None:
-        poller = select.poll()
-        poller.register(fd, select.POLLPRI | select.POLLERR)
         retry_ms = RETRY_MS
-        while not self._closing.is_set():
-            if os.pread(fd, 64, 0).startswith(b"write-pending") and self._array.admission.activated:
+        with contextlib.suppress(OSError, DriverError):  # retried at the next check
+            while self._array.admission.activated and self._array.md.dir.state == "write-pending":
                 self._answer()
-                wait_ms, retry_ms = retry_ms, min(2 * retry_ms, LOOK_MS)
-            else:
-                wait_ms, retry_ms = LOOK_MS, RETRY_MS
-            poller.poll(wait_ms)
+                if self._closing.wait(retry_ms / 1000):
+                    return
+                retry_ms = min(2 * retry_ms, LOOK_MS)
 
     def _answer(self) -> None:
         """The very first write finds nothing in flight: it need not wait for a second sample."""
@@ -221,58 +209,80 @@ class Watch:
         return True
 
 
+class _Job:
+    """Runs `work` in a thread, and once more if it is asked for meanwhile."""
+
+    def __init__(self, name: str, work: Callable[[], None]) -> None:
+        self._name, self._work = name, work
+        self._lock = threading.Lock()
+        self._asked = self._running = False
+
+    def run(self) -> None:
+        with self._lock:
+            self._asked = True
+            if not self._running:
+                self._running = True
+                threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+
+    def _serve(self) -> None:
+        while True:
+            with self._lock:
+                self._running, self._asked = self._asked, False
+                if not self._running:
+                    return
+            self._work()
+
+
 class _Signs:
-    """What costs little enough to be done five times a second for each array: the files of its
-    members are held open, and read only for whether all is well. wake_fd: ends a wait, too."""
+    """A cheap test for whether all is well, on files that are held open for md's notifications."""
 
-    def __init__(self, wake_fd: int) -> None:
-        self._wake_fd = wake_fd
+    def __init__(self, array: KernelArray) -> None:
+        self._array = array
         self._members: Mapping[DeviceId, Attached] | None = None
-        self._devices: list[str] = []
-        self._files: dict[int, re.Pattern[bytes]] = {}
-        self._poller = self._new_poller()
+        self._fds: list[int] = []
+        self._files: list[tuple[Attached, int, re.Pattern[bytes]]] = []
+        self.notified = False
 
-    def seen(self, members: Mapping[DeviceId, Attached]) -> bool:
-        """Whether any of them may have failed. `wait` ends for whatever comes after this."""
+    def seen(self, members: Mapping[DeviceId, Attached], subscribe: Subscribe) -> bool:
+        """Whether any of them may have failed, besides those known to."""
         try:
             if members is not self._members:
-                self.close()
-                self._open(members)
-            well = [text.match(os.pread(fd, READ_BYTES_MAX, 0)) for fd, text in self._files.items()]
+                self._open(members, subscribe)
+            for member, fd, well in self._files:
+                if not (member.failed or well.match(os.pread(fd, READ_BYTES_MAX, 0))):
+                    return True
         except OSError:  # one is being taken out
             self.close()
             return True
-        return not all(well) or not all(os.access(path, os.F_OK) for path in self._devices)
+        return not all(m.failed or os.access(_disk_of(m), os.F_OK) for m in members.values())
 
-    def _open(self, members: Mapping[DeviceId, Attached]) -> None:
+    @property
+    def is_write_pending(self) -> bool:
+        if not self._fds:
+            return self._array.md.dir.state == "write-pending"
+        return os.pread(self._fds[0], READ_BYTES_MAX, 0).startswith(b"write-pending")
+
+    def _open(self, members: Mapping[DeviceId, Attached], subscribe: Subscribe) -> None:
+        self.close()
+        for name in ("array_state", "sync_action"):
+            self._fds.append(os.open(self._array.md.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
         for member in members.values():
-            disk = f"/sys/dev/block/{member.number[0]}:{member.number[1]}"
-            self._devices.append(disk if member.gate else os.fspath(member.dir.block))
-            for name, text in _WELL.items():
-                fd = os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC)
-                self._files[fd] = text
-                self._poller.register(fd, select.POLLPRI | select.POLLERR)
+            for name, well in _WELL.items():
+                self._fds.append(os.open(member.dir.path / name, os.O_RDONLY | os.O_CLOEXEC))
+                self._files.append((member, self._fds[-1], well))
+        self.notified = all(map(subscribe, self._fds))
         self._members = members
 
-    def wait(self) -> None:
-        if self._poller.poll(LOOK_MS):
-            with contextlib.suppress(OSError):
-                os.read(self._wake_fd, 64)
-
     def close(self) -> None:
-        _close(*self._files)
-        self._members, self._devices, self._files = None, [], {}
-        self._poller = self._new_poller()
-
-    def _new_poller(self) -> select.poll:
-        poller = select.poll()
-        poller.register(self._wake_fd, select.POLLIN)
-        return poller
+        for fd in self._fds:
+            os.close(fd)
+        self._members, self._fds, self._files = None, [], []
 
 
-def _close(*fds: int) -> None:
-    for fd in fds:
-        os.close(fd)
+def _disk_of(member: Attached) -> str:
+    if member.gate:
+        return f"/sys/dev/block/{member.number[0]}:{member.number[1]}"
+    return os.fspath(member.dir.block)
 
 
 def _corrected_errors(member: Attached) -> int:

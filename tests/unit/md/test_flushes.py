@@ -21,7 +21,9 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
         entry = SimpleNamespace(device=name, role=0)
         written = 0 if name in ("idle", "uncounted") else 8
         counters = SimpleNamespace(sectors_written=written, flags={"in_sync"}, unacknowledged=())
-        counters.is_counted = name != "uncounted"
+        counters.is_counted, counters.block = name != "uncounted", tmp_path / f"{name}.block"
+        counters.block.mkdir()
+        (counters.block / "stat").write_text(str(written))
         path = str(tmp_path / name)
         members[name] = Attached(entry, path, (0, 0), counters, True, failed=name == "faulty")
     array = SimpleNamespace(
@@ -46,6 +48,9 @@ async def test_only_written_members_are_flushed_and_a_hang_hides_no_error(tmp_pa
             while flushed.count("bad") < 3 or len(set(flushed)) < 4:
                 assert await reports.get() == ("r", "bad", "flush: I/O error")
                 members["bad"].dir.sectors_written += 8
+                (members["bad"].dir.block / "stat").write_text(
+                    str(members["bad"].dir.sectors_written)
+                )
     finally:
         monitor.stop()
         resume.set()

@@ -1,8 +1,8 @@
 """What the kernel driver makes of failing members, on files that stand for md's sysfs."""
 
-import gc
 import os
 import shutil
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -241,15 +241,13 @@ def test_whatever_shows_a_failure_is_seen(
 
 def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Path) -> None:
     """Some are stopped and started for each backup."""
-    before = len(os.listdir("/proc/self/fd"))
+    before, threads = len(os.listdir("/proc/self/fd")), set(threading.enumerate())
     for _ in range(8):
         watch = Watch(md.running(tmp_path), lambda *_: None)
         watch.start()
         watch.stop()
-        for thread in watch._threads:
-            thread.join()
-    del watch, thread
-    gc.collect()
+    for thread in set(threading.enumerate()) - threads:
+        thread.join(PATIENCE_S)
     assert len(os.listdir("/proc/self/fd")) <= before
 
 

@@ -16,7 +16,7 @@ from types import FrameType
 
 from tests.bench.figures import Figure, show
 from tests.bench.figures import progress as on_terminal
-from tests.vm.bench import chunks, compare, gate, idle, machine, sites, takeover
+from tests.vm.bench import arrays, chunks, compare, gate, idle, machine, sites, takeover
 from tests.vm.bench.cluster import Run
 from tests.vm.bench.rounds import Document, Round, joined, parse
 from tests.vm.bench.stacks import CLUSTERED, PLAIN
@@ -50,6 +50,7 @@ FAMILIES = {
     },
     "chunks": Family(chunks.measure, chunks.table),
     "idle": Family(idle.measure, idle.table),
+    "arrays": Family(arrays.measure, arrays.table),
 }
 """In the order of the table."""
 NAMES = ", ".join([*compare.FIGURES, *FAMILIES])

@@ -15,8 +15,8 @@ from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
 from tests.vm.cluster.harness import LIMIT_S
 
-SIZE_MIB = 1024
-AIMS = {PLAIN: 0.9, CLUSTERED: 1.0}
+SIZE_MIB = 6144
+AIMS = {PLAIN: 0.9, CLUSTERED: 1.2}
 STAMP = r"\[ *(\d+\.\d+)\] "
 
 

@@ -35,7 +35,7 @@ def measure_iops(stack: Stack) -> dict[str, float]:
     stack.create(ARRAY_MIB, clean=True)
     stack.wait_running()
     jobs = " ".join(f"--name=depth{depth} --iodepth={depth} --stonewall" for depth in DEPTHS)
-    results = run_fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=4 {jobs}")
+    results = run_fio(stack.lab.guests[0], f"--size={SPAN_MIB}M --ramp_time=1 --runtime=20 {jobs}")
     stack.destroy()
     return {f"depth{depth}_iops": job["iops"] for depth, job in zip(DEPTHS, results, strict=True)}
 

@@ -1,0 +1,101 @@
+"""Many idle arrays on two guests with a quorum disk: what they cost, and a failover."""
+
+import time
+from collections.abc import Iterator, Sequence
+
+from mdcluster.control.verbs import CreateArgs, Verb
+from mdcluster.witness.initialize import initialize
+from tests.bench.figures import Figure
+from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run
+from tests.vm.bench.rounds import Round, numbers, typical
+from tests.vm.lab import Disk, Guest, Lab
+
+COUNTS = (1, 16, 128)
+MEMBER_MIB = 16
+SETTLE_S = 10
+IDLE_S = 60
+"""Each array's superblocks are checked once in this time."""
+LIMIT_S = 1800
+SETTINGS = '[quorum]\ndisk = "/dev/mapper/quorum"\n'
+LOOK = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
+"""Hundredths of a second on a processor, threads, seconds."""
+
+
+def measure(run: Run) -> Iterator[Round]:
+    while True:
+        yield _once(run)
+
+
+def _once(run: Run) -> Round:
+    disks = [*(Disk(disk, COUNTS[-1] * MEMBER_MIB) for disk in MEMBERS), Disk("quorum", 256)]
+    with Lab(nodes=2, disks=disks, kernel=run.kernel, memory_mib=2048) as lab:
+        initialize(str(lab.image("quorum")))
+        lab.each(_slice_disks)
+        made = BenchCluster(lab, SETTINGS, driver='members = ["/dev/mapper/d?-*"]\n')
+        made.start_all()
+        found = {}
+        for before, count in zip((0, *COUNTS), COUNTS, strict=False):
+            for number in range(before, count):
+                _create(made, number)
+            made.until_running(f"r{count - 1}", *made.daemons)
+            found |= {f"{count}/{key}": value for key, value in _idle(made).items()}
+            run.progress(f"{count} arrays: {found}")
+        return found | _fail_over(made)
+
+
+def _slice_disks(guest: Guest) -> None:
+    sectors = MEMBER_MIB * 2048
+    tables = (
+        f"{disk}-{number},,,,0 {sectors} linear /dev/mapper/{disk} {number * sectors}"
+        for disk in MEMBERS
+        for number in range(COUNTS[-1])
+    )
+    guest.run(["dmsetup", "create", "--concise", ";".join(tables)], timeout_s=LIMIT_S)
+
+
+def _create(made: BenchCluster, number: int) -> None:
+    paths = tuple(f"/dev/mapper/{disk}-{number}" for disk in MEMBERS)
+    args = CreateArgs(made.proposal(), f"r{number}", 1, 2, paths, assume_clean=True, run=True)
+    made.client("node1").call(Verb.CREATE, args)
+
+
+def _idle(made: BenchCluster) -> dict[str, float]:
+    writer = made.writer()
+    made.close_clients()
+
+    def look() -> list[float]:
+        text = made.lab[writer].run(LOOK.format(pid=made.daemons[writer].pid)).out
+        return [float(word) for word in text.split()]
+
+    time.sleep(SETTLE_S)
+    before = look()
+    time.sleep(IDLE_S)
+    after = look()
+    return {"percent": (after[0] - before[0]) / (after[2] - before[2]), "threads": after[1]}
+
+
+def _fail_over(made: BenchCluster) -> dict[str, float]:
+    writer, (survivor,) = made.writer(), made.followers()
+    term, began_s = made.status(survivor).term, time.monotonic()
+    made.power_cut(writer)
+    made.writer(not_=writer)
+    for number in range(COUNTS[-1]):
+        made.until_running(f"r{number}", survivor, limit_s=LIMIT_S)
+        made.until_in_sync(f"r{number}", LIMIT_S)
+    return {"elections": made.status(survivor).term - term, "settled_s": time.monotonic() - began_s}
+
+
+def table(rounds: Sequence[Round]) -> list[Figure]:
+    figures = []
+    for count in COUNTS:
+        part = f"idle writer of {count} array(s)"
+        figures += [
+            typical(part, "CPU", numbers(rounds, f"{count}/percent"), "%"),
+            typical(part, "threads", numbers(rounds, f"{count}/threads"), ""),
+        ]
+    part = f"the writer of {COUNTS[-1]} arrays loses power"
+    return [
+        *figures,
+        typical(part, "elections", numbers(rounds, "elections"), "", 1),
+        typical(part, "until all are in sync", numbers(rounds, "settled_s"), "s"),
+    ]
