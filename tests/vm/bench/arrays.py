@@ -1,10 +1,12 @@
-"""Many idle arrays on two guests with a quorum disk: what they cost, and a failover."""
+"""Many idle arrays on two guests: what they cost, and a change of the writer.
+
+So many arrays allow no witness. The killed writer is therefore started again, for its vote.
+"""
 
 import time
 from collections.abc import Iterator, Sequence
 
 from mdcluster.control.verbs import CreateArgs, Verb
-from mdcluster.witness.initialize import initialize
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run
 from tests.vm.bench.rounds import Round, numbers, typical
@@ -16,7 +18,6 @@ SETTLE_S = 10
 IDLE_S = 60
 """Each array's superblocks are checked once in this time."""
 LIMIT_S = 1800
-SETTINGS = '[quorum]\ndisk = "/dev/mapper/quorum"\n'
 LOOK = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
 """Hundredths of a second on a processor, threads, seconds."""
 
@@ -27,11 +28,10 @@ def measure(run: Run) -> Iterator[Round]:
 
 
 def _once(run: Run) -> Round:
-    disks = [*(Disk(disk, COUNTS[-1] * MEMBER_MIB) for disk in MEMBERS), Disk("quorum", 256)]
+    disks = [Disk(disk, COUNTS[-1] * MEMBER_MIB) for disk in MEMBERS]
     with Lab(nodes=2, disks=disks, kernel=run.kernel, memory_mib=2048) as lab:
-        initialize(str(lab.image("quorum")))
         lab.each(_slice_disks)
-        made = BenchCluster(lab, SETTINGS, driver='members = ["/dev/mapper/d?-*"]\n')
+        made = BenchCluster(lab, "", driver='members = ["/dev/mapper/d?-*"]\n')
         made.start_all()
         found = {}
         for before, count in zip((0, *COUNTS), COUNTS, strict=False):
@@ -77,10 +77,11 @@ def _idle(made: BenchCluster) -> dict[str, float]:
 def _fail_over(made: BenchCluster) -> dict[str, float]:
     writer, (survivor,) = made.writer(), made.followers()
     term, began_s = made.status(survivor).term, time.monotonic()
-    made.power_cut(writer)
-    made.writer(not_=writer)
+    made.kill(writer)
+    made.start(writer)
+    made.writer(limit_s=LIMIT_S)
     for number in range(COUNTS[-1]):
-        made.until_running(f"r{number}", survivor, limit_s=LIMIT_S)
+        made.until_running(f"r{number}", *made.daemons, limit_s=LIMIT_S)
         made.until_in_sync(f"r{number}", LIMIT_S)
     return {"elections": made.status(survivor).term - term, "settled_s": time.monotonic() - began_s}
 
@@ -93,7 +94,7 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
             typical(part, "CPU", numbers(rounds, f"{count}/percent"), "%"),
             typical(part, "threads", numbers(rounds, f"{count}/threads"), ""),
         ]
-    part = f"the writer of {COUNTS[-1]} arrays loses power"
+    part = f"the writer of {COUNTS[-1]} arrays is killed"
     return [
         *figures,
         typical(part, "elections", numbers(rounds, "elections"), "", 1),
