@@ -1,7 +1,7 @@
 """Fencing of embedded nodes: the lock that a daemon's process held tells whether it lives.
 
 An embedded array lives in its daemon's process: with the process gone, nothing it sent can
-still land (its writes are system calls of its own). Each daemon holds flock(2) on
+still land. Each daemon holds flock(2) on
 ``<lock_dir>/<node uuid>.lock`` for all its life; the kernel drops it with the process, whatever
 the death. Behind each other it names the lives that held it, each written after the lock was
 taken: one that is not the last is over, the last is if nobody holds the lock, and of one that
@@ -14,6 +14,7 @@ without a file nothing is confirmed.
 import asyncio
 import errno
 import fcntl
+import mmap
 import os
 import re
 import stat
@@ -42,6 +43,10 @@ class ProcessLock:
         """Use :meth:`hold`."""
         self.path = path
         self._fd = fd
+        # A dying process waits for its AIO when the last user of its address space lets go, and
+        # that can be another process, such as ps. A mapping holds the lock until after that wait
+        # (kernel/fork.c, __mmput).
+        self._mapping = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
 
     @classmethod
     def hold(cls, lock_dir: Path, life: Life) -> "ProcessLock":
@@ -64,6 +69,7 @@ class ProcessLock:
         try:
             _lock_waiting_for_probers(fd)
             _enter(fd, life)
+            return cls(path, fd)
         except OSError as error:
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
@@ -71,11 +77,11 @@ class ProcessLock:
                     f"the process lock {path} is held: another daemon runs as node {life.node}"
                 ) from None
             raise LockError(f"the process lock {path}: {error.strerror}") from None
-        return cls(path, fd)
 
     def release(self) -> None:
         """Our life is over, nothing of it is under way any more. The file stays, and tells."""
         if self._fd >= 0:
+            self._mapping.close()
             os.close(self._fd)
             self._fd = -1
 

@@ -2,21 +2,24 @@
 
 The deadline is for the device, not for this queue: it counts from when a thread begins the request,
 and until then from when the queue last moved. An idle queue has no thread and no timer.
+Small reads and writes that wait behind each other go to the kernel together, in one thread.
 """
 
 import asyncio
 import errno
+import os
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from mdcluster.md import io_threads
+from mdcluster.md import aio, io_threads
 from mdcluster.md.io_counters import IoCounters
 
 THREADS: Final = 4
 """The most that one member uses at a time."""
 _RETRY_S: Final = 0.05
+_contexts = aio.Contexts()
 
 
 class LateError(OSError):
@@ -37,6 +40,7 @@ class IoRequest:
     future: "asyncio.Future[Any]"  # the call's outcome, or LateError at the deadline
     since_s: float
     ended_s = 0.0
+    transfer: aio.Transfer | None = None  # may stand in for the call, in a batch
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
@@ -80,7 +84,10 @@ class IoGroup:
 
 
 class IoQueue:
-    """Used from the event loop. on_late_write gets a future that is done when the write returns."""
+    """Used from the event loop. on_late_write gets a future that is done when the write returns.
+
+    before_batch: told whether it has writes. An OSError makes each request run its own call.
+    """
 
     def __init__(
         self,
@@ -88,6 +95,7 @@ class IoQueue:
         deadline_ms: int,
         on_late_write: Callable[["asyncio.Future[Any]"], None] = lambda _: None,
         on_idle: Callable[[], None] = lambda: None,
+        before_batch: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self.outstanding: dict[IoRequest, None] = {}  # late ones included; an ordered set
         self.counters = IoCounters()
@@ -95,6 +103,7 @@ class IoQueue:
         self._deadline_ms = deadline_ms
         self._on_late_write = on_late_write
         self._on_idle = on_idle
+        self._before_batch = before_batch
         self._loop = asyncio.get_running_loop()
         self._completions = io_threads.completions_of(self._loop)
         self._timer: asyncio.TimerHandle | None = None
@@ -137,8 +146,11 @@ class IoQueue:
 
     def _refuse(self, requests: list[IoRequest]) -> None:
         for request in requests:
-            request.error = OSError(errno.ENODEV, "the member is no longer in use", self._path)
+            request.error = self._unused()
         self._loop.call_soon(self._complete, requests)
+
+    def _unused(self) -> OSError:
+        return OSError(errno.ENODEV, "the member is no longer in use", self._path)
 
     def _wake(self) -> None:
         with self._lock:
@@ -156,24 +168,73 @@ class IoQueue:
 
     def _work(self) -> None:
         self._waking = False
-        while batch := self._take():
+        while True:
+            context = _contexts.take() if len(self._waiting) > 1 else None
+            batch = self._take(aio.BATCH_MAX if context else 1)
             if self._waiting and self._threads < THREADS:
                 self._wake()
+            if context is not None and len(batch) > 1:
+                self._run_batch(context, batch)
+                continue
+            if context is not None:
+                _contexts.give_back(context)
+            if not batch:
+                return
             batch[0].run()
-            self._moved_s = batch[0].ended_s = self._loop.time()
-            self._completions.post(self._complete, batch)
+            self._ended(batch)
 
-    def _take(self) -> list[IoRequest]:
+    def _take(self, limit: int) -> list[IoRequest]:
         with self._lock:
-            if not self._waiting:
+            waiting = self._waiting
+            if not waiting:
                 self._threads -= 1
                 return []
-            batch = [self._waiting.popleft()]
+            batch = [waiting.popleft()]
+            while len(batch) < limit and batch[0].transfer and waiting and waiting[0].transfer:
+                batch.append(waiting.popleft())
         self._moved_s = now_s = self._loop.time()
         for request in batch:
             request.since_s = now_s
             request.begun = True
         return batch
+
+    def _run_batch(self, context: aio.Context, batch: list[IoRequest]) -> None:
+        transfers = [request.transfer for request in batch if request.transfer]
+        left = dict(enumerate(batch))
+        try:
+            self._before_batch(any(request.writes for request in batch))
+        except OSError:
+            transfers = []
+        for results in context.run(transfers):
+            ended = []
+            for index, result in results:
+                if result < 0:
+                    batch[index].error = OSError(-result, os.strerror(-result))
+                if result < 0 or result == len(transfers[index].buffer):
+                    ended.append(left.pop(index))
+            self._ended(ended)
+            for request in left.values():  # they may have waited for these in the device
+                request.since_s = self._moved_s
+        _contexts.give_back(context)
+        self._run_each(list(left.values()))
+
+    def _run_each(self, requests: list[IoRequest]) -> None:
+        """What was refused or cut short in a batch."""
+        for request in requests:
+            request.begun = False
+        for request in requests:
+            if self._given_up:
+                request.error = self._unused()
+            else:
+                request.since_s, request.begun = self._loop.time(), True
+                request.run()
+            self._ended([request])
+
+    def _ended(self, requests: list[IoRequest]) -> None:
+        self._moved_s = now_s = self._loop.time()
+        for request in requests:
+            request.ended_s = now_s
+        self._completions.post(self._complete, requests)
 
     def _complete(self, requests: list[IoRequest]) -> None:
         for request in requests:

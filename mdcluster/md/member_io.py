@@ -24,6 +24,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any, Final
 
+from mdcluster.md.aio import Transfer
 from mdcluster.md.buffers import aligned, aligned_buffer
 from mdcluster.md.driver import DriverError, Identity
 from mdcluster.md.faults import Access, Direction, Faults, Purpose
@@ -42,6 +43,7 @@ CLOSE_S: Final = 1.0
 _BLKGETSIZE64: Final = 0x80081272
 _PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
 _ZEROES_BYTES: Final = 1 << 20
+_BATCHED_MAX_BYTES: Final = 64 << 10
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
@@ -118,7 +120,10 @@ class MemberIo:
     def _queue(self) -> IoQueue:
         """Created at first use, so that the constructor needs no running event loop."""
         on_late_write = partial(self._settings.late.add, self.identity)
-        return IoQueue(self.path, self._settings.deadline_ms, on_late_write, self._close_if_idle)
+        deadline_ms = self._settings.deadline_ms
+        return IoQueue(
+            self.path, deadline_ms, on_late_write, self._close_if_idle, self._before_batch
+        )
 
     @property
     def counters(self) -> IoCounters:
@@ -172,7 +177,20 @@ class MemberIo:
         self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> IoRequest:
         """Submit a `read`."""
-        return self._queue.submit(IoRequest(self._read, offset_sectors, into, purpose))
+        request = IoRequest(self._read, offset_sectors, into, purpose)
+        if self._may_batch(into, purpose):
+            request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR_BYTES, into)
+        return self._queue.submit(request)
+
+    def _may_batch(self, buffer: memoryview, purpose: Purpose) -> bool:
+        is_small = len(buffer) <= _BATCHED_MAX_BYTES
+        return is_small and purpose is Purpose.DATA and self._settings.faults is None
+
+    def _before_batch(self, writes: bool) -> None:
+        if writes:
+            self._check_owner()
+        if self.identity[0]:  # an image file
+            _check_whole(self._fd, self.size_bytes, self.path)
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
         self._before(Direction.READ, purpose, offset_sectors, len(into))
@@ -205,6 +223,8 @@ class MemberIo:
         """Submit a `write`."""
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
         request.writes, request.copies = True, purpose is Purpose.COPY
+        if not durable and check is None and self._may_batch(data, purpose):
+            request.transfer = Transfer(self._fd, True, offset_sectors * SECTOR_BYTES, data)
         return self._queue.submit(request)
 
     def _write(

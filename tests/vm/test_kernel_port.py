@@ -24,6 +24,10 @@ def test_members_are_claimed(lab: Lab, capsys: pytest.CaptureFixture[str]) -> No
     assert "3 passed" in output
 
 
+def test_batched_writes(lab, capsys):
+    assert "2 passed" in run_inside(lab["node1"], capsys, "tests/vm/guest/test_aio.py", limit_s=240)
+
+
 def test_error_gates(lab, capsys):
     run_inside(lab["node1"], capsys, "-rP", "tests/vm/guest/test_gates.py", limit_s=600)
 

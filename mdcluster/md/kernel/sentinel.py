@@ -21,6 +21,7 @@ LOOK_MS: Final = 200
 """Between two checks of an array that is not at rest."""
 ROUND_MS: Final = 1000
 ARRAYS_PER_ROUND: Final = 4
+MD_MESSAGE: Final = b";md/raid"
 _NETLINK_KOBJECT_UEVENT: Final = 15  # linux/netlink.h
 _KERNEL_GROUP: Final = 1
 _RECORD_BYTES: Final = 8192
@@ -124,7 +125,7 @@ class _Poller:
             log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
             stack.callback(os.close, log_fd)
             os.lseek(log_fd, 0, os.SEEK_END)
-            self._listen(log_fd, b";md/raid")
+            self._listen(log_fd, MD_MESSAGE)
             kind = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
             events = socket.socket(socket.AF_NETLINK, kind, _NETLINK_KOBJECT_UEVENT)
             stack.enter_context(events).bind((0, _KERNEL_GROUP))

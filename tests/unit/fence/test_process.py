@@ -147,3 +147,15 @@ async def test_the_chain_says_what_each_waits_for(tmp_path: Path) -> None:
     assert "slow: no answer" in said.why
     assert "process: there is no process lock" in said.why
     assert "mdcadm --fence-ack" in said.why
+
+
+def test_the_lock_lasts_as_long_as_the_address_space(tmp_path):
+    """The files of a dying process may be closed before its AIO has ended."""
+    lock = ProcessLock.hold(tmp_path, life("one"))
+    with open(os.devnull) as null:
+        for fd in map(int, os.listdir("/proc/self/fd")):
+            if os.path.realpath(f"/proc/self/fd/{fd}") == str(lock.path):
+                os.dup2(null.fileno(), fd)
+    assert isinstance(look(tmp_path, life("one")), Waits)
+    lock.release()
+    assert isinstance(look(tmp_path, life("one")), Confirmed)

@@ -10,7 +10,7 @@ from mdcluster.control.verbs import CreateArgs, Verb
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run
 from tests.vm.bench.rounds import Round, numbers, typical
-from tests.vm.lab import Disk, Guest, Lab
+from tests.vm.lab import Disk, Lab
 
 COUNTS = (1, 16, 128)
 MEMBER_MIB = 16
@@ -30,7 +30,6 @@ def measure(run: Run) -> Iterator[Round]:
 def _once(run: Run) -> Round:
     disks = [Disk(disk, COUNTS[-1] * MEMBER_MIB) for disk in MEMBERS]
     with Lab(nodes=2, disks=disks, kernel=run.kernel, memory_mib=2048) as lab:
-        lab.each(_slice_disks)
         made = BenchCluster(lab, "", driver='members = ["/dev/mapper/d?-*"]\n')
         made.start_all()
         found = {}
@@ -43,17 +42,14 @@ def _once(run: Run) -> Round:
         return found | _fail_over(made)
 
 
-def _slice_disks(guest: Guest) -> None:
+def _create(made: BenchCluster, number: int) -> None:
+    """Its members appear only now: each --create reads all devices that no array uses."""
     sectors = MEMBER_MIB * 2048
-    tables = (
+    tables = ";".join(
         f"{disk}-{number},,,,0 {sectors} linear /dev/mapper/{disk} {number * sectors}"
         for disk in MEMBERS
-        for number in range(COUNTS[-1])
     )
-    guest.run(["dmsetup", "create", "--concise", ";".join(tables)], timeout_s=LIMIT_S)
-
-
-def _create(made: BenchCluster, number: int) -> None:
+    made.lab.each(lambda guest: guest.run(["dmsetup", "create", "--concise", tables]))
     paths = tuple(f"/dev/mapper/{disk}-{number}" for disk in MEMBERS)
     args = CreateArgs(made.proposal(), f"r{number}", 1, 2, paths, assume_clean=True, run=True)
     made.client("node1").call(Verb.CREATE, args)

@@ -1,0 +1,108 @@
+"""Small requests of a member that go to the kernel together."""
+
+import asyncio
+import errno
+import os
+import random
+
+import pytest
+
+from mdcluster.md import aio, io_queue, io_threads
+from mdcluster.md.buffers import aligned, aligned_buffer
+from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
+
+BLOCK, BLOCKS = 4096, 40
+
+
+@pytest.fixture
+def batches(monkeypatch):
+    """Their sizes. Threads start only when the event loop has queued all that it can."""
+    sizes, run, spawn = [], aio.Context.run, io_threads.spawn
+
+    def counted(context, transfers):
+        sizes.append(len(transfers))
+        return run(context, transfers)
+
+    def spawn_later(work):
+        try:
+            asyncio.get_running_loop().call_soon(spawn, work)
+        except RuntimeError:  # an I/O thread wakes the next
+            spawn(work)
+
+    monkeypatch.setattr(aio.Context, "run", counted)
+    monkeypatch.setattr(io_threads, "spawn", spawn_later)
+    return sizes
+
+
+@pytest.fixture
+def image(tmp_path):
+    (tmp_path / "member").write_bytes(bytes(BLOCKS * BLOCK))
+    return tmp_path / "member"
+
+
+async def opened(image, before_write=None, *, read_only=False):
+    settings = IoSettings(600_000, LateWrites(), None, lambda: True, before_write)
+    return await MemberIo.open(str(image), settings, read_only=read_only)
+
+
+async def outcomes(requests):
+    found = await asyncio.gather(*(one.future for one in requests), return_exceptions=True)
+    return [error and error.errno for error in found]
+
+
+def write_all(member):
+    return [member.start_write(8 * n, aligned(b"x" * BLOCK)) for n in range(BLOCKS)]
+
+
+@pytest.mark.parametrize("has_aio", [True, False])
+async def test_mixed_requests_move_the_right_bytes(image, batches, monkeypatch, has_aio):
+    if not has_aio:
+        monkeypatch.setattr(aio, "_SYSCALLS", None)
+        monkeypatch.setattr(io_queue, "_contexts", aio.Contexts())
+    member, rng, model = await opened(image), random.Random(1), [bytes(BLOCK)] * BLOCKS
+    for _ in range(20):
+        requests, reads = [], {}
+        for n in rng.sample(range(BLOCKS), BLOCKS):
+            if rng.random() < 0.5:
+                reads[n] = aligned_buffer(BLOCK)
+                requests.append(member.start_read(8 * n, reads[n]))
+            else:
+                model[n] = rng.randbytes(BLOCK)
+                data = aligned(model[n]).toreadonly()
+                requests.append(member.start_write(8 * n, data, durable=rng.random() < 0.05))
+        assert not any(await outcomes(requests))
+        assert all(read == model[n] for n, read in reads.items())
+    await member.close()
+    assert image.read_bytes() == b"".join(model)
+    assert max(batches, default=0) == aio.BATCH_MAX * has_aio
+
+
+async def test_a_short_read_fails_alone(image, batches):
+    member = await opened(image)
+    reads = [member.start_read(8 * n, aligned_buffer(BLOCK)) for n in (0, BLOCKS, 1)]
+    assert await outcomes(reads) == [None, errno.EIO, None] and batches == [3]
+    await member.close()
+
+
+async def test_writes_that_the_kernel_does_not_accept_fail(image, batches):
+    member = await opened(image, read_only=True)
+    assert await outcomes(write_all(member)) == [errno.EBADF] * BLOCKS and batches
+    await member.close()
+
+
+async def test_no_batch_reaches_a_member_of_another_cluster(image, batches):
+    def refuse(*_):
+        raise OSError(errno.EROFS, "adopted")
+
+    member = await opened(image, refuse)
+    assert await outcomes(write_all(member)) == [errno.EROFS] * BLOCKS
+    await member.close()
+    assert not any(image.read_bytes()) and set(batches) == {0}
+
+
+async def test_no_batch_lengthens_a_truncated_image(image, batches):
+    member = await opened(image)
+    os.truncate(image, BLOCK)
+    assert await outcomes(write_all(member)) == [errno.ENXIO] * BLOCKS
+    await member.close()
+    assert image.stat().st_size == BLOCK and set(batches) == {0}
