@@ -66,7 +66,7 @@ def _aligned(length_bytes: int) -> memoryview:
     if length_bytes > KEPT_BUFFER_BYTES:
         return memoryview(mmap.mmap(-1, length_bytes))
     if not hasattr(_per_thread, "buffer"):
-        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES)
+        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES, mmap.MAP_PRIVATE)  # not with a fork
     return memoryview(_per_thread.buffer)[:length_bytes]
 
 

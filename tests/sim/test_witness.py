@@ -255,14 +255,14 @@ def node_returns_apart_in_a_failover(scene):
     scene.expect(scene.writer() is scene.others[0], "the long lease ends")
 
 
-def idle_etcd(scene):
+def idle_witness(scene, writes):
     yield 15
     before = scene.world.load["witness writes"]
     for _ in range(60):
         yield 0.5
         warnings = [host.core.view().witness_warning for host in scene.world.hosts]
         scene.expect(not any(warnings), f"no warning: {warnings}")
-    scene.expect(scene.world.load["witness writes"] - before == 3, "a write every 10 s")
+    scene.expect(scene.world.load["witness writes"] - before == writes, f"{writes} writes in 30 s")
     scene.fail_member()
     yield 0.3
     stored = [entry.state for entry in scene.storage.snapshots[scene.first.node].entries]
@@ -274,6 +274,14 @@ def idle_etcd(scene):
         scene.expect(scene.writer() is scene.first, "the writer keeps its lease")
 
 
+def idle_etcd(scene):
+    yield from idle_witness(scene, 3)
+
+
+def idle_disk(scene):
+    yield from idle_witness(scene, 30)
+
+
 SHIPPED = {
     "timing": Timing(watchdog_ms=10_000),
     "quirks": Quirks(outlives=True),
@@ -282,6 +290,7 @@ SHIPPED = {
     "quiet_us": 120 * SECOND_US,
 }
 IDLE_ETCD = SHIPPED | {"trouble_us": 55 * SECOND_US, "setup": partial(with_witness, kind="etcd")}
+IDLE_DISK = IDLE_ETCD | {"setup": with_witness}
 _record = WitnessVoter._record
 
 
@@ -354,6 +363,11 @@ BUGS = {
         ((WitnessVoter, "_hosts_suffice", lambda _: True),),
         mix_of(idle_etcd, **IDLE_ETCD),
         "keeps its lease",
+    ),
+    "skips_no_heartbeat_on_a_disk": Planted(
+        ((WitnessVoter, "_may_skip", lambda *_: False),),
+        mix_of(idle_disk, **IDLE_DISK),
+        "30 writes",
     ),
     "a_copy_gets_a_vote": Planted(
         ((WitnessSetup, "_unverified", lambda *_: []),),

@@ -133,7 +133,9 @@ class Watch:
 
     def look(self) -> None:
         """Tell what has failed since the last look."""
-        for member in self._array.table.members.values():
+        members = self._array.table.members
+        self._told = {device: told for device, told in self._told.items() if device in members}
+        for member in members.values():
             count = member.unblocks + (member.gate.reports if member.gate else 0)
             why, doubt = self._why_failed(member)
             told = (doubt, count)
