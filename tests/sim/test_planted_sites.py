@@ -9,6 +9,7 @@ from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.ties import Ties
 from mdcluster.core.leader.tracks import Track
 from mdcluster.core.model import FailMember, ReAddMember
+from mdcluster.core.quorum.witness import WitnessVoter
 from mdcluster.core.rules import re_add
 from tests.sim import overtaking, scenes
 from tests.sim.cores import node_core
@@ -119,8 +120,9 @@ def test_is_caught(name):
     assert run_seed(seed, node_core, bug.mix())[1] == ""
 
 
-def test_a_member_with_a_torn_superblock_is_added_anew():
+def test_a_member_with_a_torn_superblock_is_added_anew(monkeypatch):
     seed = 110646307  # the power fails while the writer stores a superblock
+    monkeypatch.setattr(WitnessVoter, "_sparse_ms", 0)  # the seed's timing needs every heartbeat
     after, violation = run_seed(seed, node_core, site_mix(seed))
     assert violation == "" and after.load["torn_superblocks"]
     assert "dev-3" in [member.device for member in after.workload.array().in_sync]
