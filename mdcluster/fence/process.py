@@ -39,14 +39,14 @@ class LockError(MdclusterError):
 class ProcessLock:
     """This process's lock on its life, until `release` or its end."""
 
-    def __init__(self, path: Path, fd: int) -> None:
+    def __init__(self, path: Path, fd: int, mapping: mmap.mmap | None = None) -> None:
         """Use :meth:`hold`."""
         self.path = path
         self._fd = fd
         # A dying process waits for its AIO when the last user of its address space lets go, and
         # that can be another process, such as ps. A mapping holds the lock until after that wait
         # (kernel/fork.c, __mmput).
-        self._mapping = mmap.mmap(fd, 0, prot=mmap.PROT_READ)
+        self._mapping = mapping
 
     @classmethod
     def hold(cls, lock_dir: Path, life: Life) -> "ProcessLock":
@@ -69,7 +69,7 @@ class ProcessLock:
         try:
             _lock_waiting_for_probers(fd)
             _enter(fd, life)
-            return cls(path, fd)
+            return cls(path, fd, mmap.mmap(fd, 0, prot=mmap.PROT_READ))
         except OSError as error:
             os.close(fd)
             if error.errno in (errno.EWOULDBLOCK, errno.EACCES):
@@ -80,8 +80,9 @@ class ProcessLock:
 
     def release(self) -> None:
         """Our life is over, nothing of it is under way any more. The file stays, and tells."""
-        if self._fd >= 0:
+        if self._mapping is not None:
             self._mapping.close()
+        if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
