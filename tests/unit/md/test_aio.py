@@ -4,11 +4,13 @@ import asyncio
 import errno
 import os
 import random
+import threading
 
 import pytest
 
 from mdcluster.md import aio, io_queue, io_threads
 from mdcluster.md.buffers import aligned, aligned_buffer
+from mdcluster.md.driver import DriverError
 from mdcluster.md.member_io import IoSettings, LateWrites, MemberIo
 
 BLOCK, BLOCKS = 4096, 40
@@ -88,6 +90,28 @@ async def test_writes_that_the_kernel_does_not_accept_fail(image, batches):
     member = await opened(image, read_only=True)
     assert await outcomes(write_all(member)) == [errno.EBADF] * BLOCKS and batches
     await member.close()
+
+
+async def test_a_batch_that_hangs_is_late_and_counts_until_it_lands(image, batches, monkeypatch):
+    member, answers, run = await opened(image), threading.Event(), aio.Context.run
+
+    def hanging(context, transfers):
+        answers.wait()
+        return run(context, transfers)
+
+    monkeypatch.setattr(aio.Context, "run", hanging)
+    member._queue._deadline_ms = 50
+    try:
+        writes = [member.start_write(8 * n, aligned(b"x" * BLOCK)) for n in range(3)]
+        assert await outcomes(writes) == [errno.ETIMEDOUT] * 3
+        with pytest.raises(DriverError, match="3 timed-out"):
+            member.refuse_if_late()
+    finally:
+        answers.set()
+    await asyncio.gather(*(write.late for write in writes))
+    member.refuse_if_late()
+    await member.close()
+    assert batches == [3] and image.read_bytes().count(b"x") == 3 * BLOCK
 
 
 async def test_no_batch_reaches_a_member_of_another_cluster(image, batches):
