@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.evaluation import Evaluation
+from mdcluster.core.leader.foresight import Foresight
 from mdcluster.core.leader.keeper import Keeper
 from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.local.departures import Departures
@@ -62,6 +63,18 @@ def test_a_refusal_to_forget_an_array_that_is_being_released_is_caught(monkeypat
     monkeypatch.setattr(Evaluation, "_forget_wait", lambda *_: "")
     with pytest.raises(ScenarioError):
         Runner(Path(__file__).with_name("forget-lost.txt")).run()
+
+
+def test_a_dry_run_that_is_refused_for_a_wait_is_caught(monkeypatch):
+    outlook = Foresight._outlook
+
+    def impatient(self, track, ask, *rest):
+        early = self._commits.evaluation.too_early(track, ask.change)
+        return early or outlook(self, track, ask, *rest)
+
+    monkeypatch.setattr(Foresight, "_outlook", impatient)
+    with pytest.raises(ScenarioError):
+        Runner(Path(__file__).with_name("dry-run-beside-commits.txt")).run()
 
 
 def test_a_stop_that_ignores_an_adoption_is_caught(monkeypatch):
