@@ -320,11 +320,16 @@ class StartSync:
 
 @dataclass(frozen=True, slots=True)
 class LimitSync:
-    """Copy up to here (sync_max) -> SyncReached when copied and flushed."""
+    """Copy up to here (sync_max) -> SyncReached when copied and flushed.
+
+    lead: unless 0, copying may go on up to there, also after the answer. The next LimitSync ends
+    there, or a StopSync follows.
+    """
 
     array: ArrayId
     serial: int
     hi_sectors: int
+    lead_sectors: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -385,3 +385,11 @@ class MdDriver(Protocol):
 
 GateCheck = Callable[[], None]
 """Called right before each gated write; raises GateShutError when it must not happen."""
+
+
+@runtime_checkable
+class SlidingSync(Protocol):
+    """A driver that can go on copying while a step is flushed and reported."""
+
+    async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
+        """As `limit_sync`, but copying may go on up to `lead`, where the next step must end."""

@@ -75,7 +75,7 @@ from mdcluster.core.events import (
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
 from mdcluster.core.ranges import Ranges
 from mdcluster.core.reasons import Code, reason_of
-from mdcluster.md.driver import ArrayStatus, HungError, MdDriver, MemberLostError
+from mdcluster.md.driver import ArrayStatus, HungError, MdDriver, MemberLostError, SlidingSync
 from mdcluster.md.gated import GatedDriver
 from mdcluster.members import Members
 from mdcluster.members.errors import AdoptedError
@@ -581,7 +581,10 @@ class Executor:
             self._feed(SyncReached(array, serial, 0, 0, 0, 0, self._not_started[array]))
             return
         try:
-            step = await self._driver.limit_sync(array, effect.hi_sectors)
+            if effect.lead_sectors and isinstance(self._driver, SlidingSync):
+                step = await self._driver.slide_sync(array, effect.hi_sectors, effect.lead_sectors)
+            else:
+                step = await self._driver.limit_sync(array, effect.hi_sectors)
             count = self._driver.write_count(array)
         except FORESEEN as error:
             self._feed(SyncReached(array, serial, 0, 0, 0, 0, text_of(error)))

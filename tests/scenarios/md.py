@@ -47,6 +47,7 @@ class Md(Peer):
         self.unseen: set[ArrayId] = set()  # arrays with a failed write md has not reported
         self.syncing: dict[ArrayId, tuple[SyncKind, int]] = {}
         self.busy_arrays: set[ArrayId] = set()
+        self.write_count: int | None = None
         self.shut: dict[int, ArrayId] = {}  # read-only as prepared, by op
 
     def inherit(self) -> tuple[ArrayId, ...]:
@@ -192,7 +193,7 @@ class Md(Peer):
         if not problem:
             self.holds[effect.array] = (lo, hi)
         clean = self.clean(effect.array) and effect.array not in self.pending
-        return ev.Held(effect.array, lo, hi, clean, problem, hung=problem == "hung")
+        return ev.Held(effect.array, lo, hi, clean, problem, problem == "hung", self.write_count)
 
     def _pin(self, effect: fx.PinReads, problem: str) -> None:
         return
@@ -251,6 +252,8 @@ class Md(Peer):
             self.world.check_copy(self, array, lo, hi)
         elif dirty:
             self.world.check_copy(self, array, min(dirty) * MIB, (max(dirty) + 1) * MIB)
+        if effect.lead_sectors:
+            self.world.check_copy(self, array, hi, effect.lead_sectors)
         lost = ranges.intersection(self.world.unreadable.get(array, ()), ((lo, hi),))
         if ranges.difference(lost, self.md[array].unreadable):
             return ev.SyncReached(array, effect.serial, lo, planned, 0, lo, "", unreadable=lost)
@@ -267,7 +270,7 @@ class Md(Peer):
         after = self._next_dirty(array, hi)
         mismatched = len(found) * MIB
         return ev.SyncReached(
-            array, effect.serial, hi, planned, copied, after, "", mismatched, None, lost
+            array, effect.serial, hi, planned, copied, after, "", mismatched, self.write_count, lost
         )
 
     def _stop_sync(self, effect: fx.StopSync, problem: str) -> ev.Event:

@@ -191,6 +191,10 @@ class Nature:
     def do_close(self, name: str, array: str) -> None:
         self._live(name).busy_arrays.discard(m.ArrayId(array))
 
+    def do_write_count(self, name: str, count: str) -> None:
+        """write-count b 0: what md reports from now on; unknown at first."""
+        self._live(name).write_count = int(count)
+
     def do_hold_effects(self, name: str, *kinds: str) -> None:
         """hold-effects a LimitSync: such effects begin, and end by `complete` only."""
         for kind in kinds:
@@ -293,6 +297,10 @@ class Nature:
     def do_no_repair(self, name):
         """no-repair a: this running daemon has repair_after_crash switched off."""
         self._live(name).event(LimitsChanged(m.SyncLimits(repair_after_crash=False)))
+
+    def do_window_max(self, name: str, mib: str) -> None:
+        """window-max a 8: window_max_kib of this running daemon, in MiB."""
+        self._live(name).event(LimitsChanged(m.SyncLimits(window_max_sectors=int(mib) * 2048)))
 
     def do_reservations(self, *names: str) -> None:
         """reservations a b: these running daemons fence by reservations."""

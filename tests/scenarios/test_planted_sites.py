@@ -17,7 +17,7 @@ _new_pass = Pass.__init__
 def _without_the_own_slot(self, env, limits, state, *args, **options):
     _new_pass(self, env, limits, state, *args, **options)
     own = {slot.index for slot in state.slots if slot.life == env.me}
-    self._to_merge = tuple(index for index in self._to_merge if index not in own)
+    self._bitmap.slots_to_merge = tuple(set(self._bitmap.slots_to_merge) - own)
 
 
 @pytest.mark.parametrize(

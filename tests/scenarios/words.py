@@ -154,7 +154,10 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.MergeBits: lambda e: f"{e.array} of slots {' '.join(map(str, e.slots))}",
     fx.ZeroSlot: lambda e: f"{e.array} {e.index}={life(e.life)}",
     fx.StartSync: lambda e: f"{e.array} {e.kind} at {at(e.position_sectors)}",
-    fx.LimitSync: lambda e: f"{e.array} up to {at(e.hi_sectors)}",
+    fx.LimitSync: lambda e: (
+        f"{e.array} up to {at(e.hi_sectors)}"
+        + f", lead {at(e.lead_sectors)}" * bool(e.lead_sectors)
+    ),
     fx.StopSync: lambda e: e.array,
     fx.Fence: lambda e: life(e.life),
     fx.Answer: lambda e: " ".join(

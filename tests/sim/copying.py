@@ -7,6 +7,7 @@ copy and how much it has copied. Each block is read, and behind the gate written
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import Effect, LimitSync, StartSync, StopSync
@@ -23,6 +24,18 @@ GATE_SHUT = "the gate is shut"
 INTERRUPTED = "interrupted: a member came or went"
 BESIDE_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP)
 """What is done while a member has to recover."""
+
+
+@dataclass
+class Lead:
+    """A step that md begins before it is asked for; stands in for that LimitSync."""
+
+    array: ArrayId
+    serial: int
+    hi_sectors: int
+    asked: LimitSync | None = None
+    ended: bool = False
+    answer: SyncReached | None = None
 
 
 class Copying:
@@ -76,13 +89,44 @@ class Copying:
         if array is None or sync is None or sync.serial != effect.serial:
             self._reached(effect, 0, 0, 0, SIZE_SECTORS, "no such pass is running")
             return
+        if sync.lead is not None:
+            self._catch_up(effect, sync)
+        else:
+            self._begin(effect, array, sync)
+
+    def _catch_up(self, effect: LimitSync, sync: Sync) -> None:
+        lead, sync.lead = sync.lead, None
+        if effect.hi_sectors != lead.hi_sectors:
+            self.world.check.fail(f"(6) {self.host.name} asks for a step that is not md's lead")
+        if not self.gate_lets_through():
+            self._reached(effect, 0, 0, 0, SIZE_SECTORS, GATE_SHUT)
+            return
+        lead.asked = effect
+        if lead.ended:
+            self._answer(lead, lead.answer)
+
+    def _answer(self, effect: LimitSync | Lead, event: SyncReached | None) -> None:
+        if isinstance(effect, Lead):
+            effect.ended, effect.answer = True, event
+            if effect.asked is None:
+                return
+            effect = effect.asked
+        array = self.md(effect.array)
+        reached = event is not None and event.position_sectors == effect.hi_sectors
+        if effect.lead_sectors and reached and self.host.outlives and array and array.sync:
+            self.world.load["leads"] += 1
+            array.sync.lead = Lead(effect.array, effect.serial, effect.lead_sectors)
+            self._begin(array.sync.lead, array, array.sync)
+        self.done(effect, event)
+
+    def _begin(self, effect: LimitSync | Lead, array: MdArray, sync: Sync) -> None:
         if sync.interrupted or (array.recovering and sync.kind not in BESIDE_RECOVERY):
             self._reached(effect, 0, 0, 0, SIZE_SECTORS, INTERRUPTED)
             return
         mask = array.plan(sync, sync.position, effect.hi_sectors)
         blocks = [block for block in range(SIZE_SECTORS // BLOCK_SECTORS) if mask >> block & 1]
         planned = len(blocks)
-        if self.host.outlives and not self.gate_lets_through():
+        if self.host.outlives and not isinstance(effect, Lead) and not self.gate_lets_through():
             # Asked once, here: md copies on by itself.
             self._reached(effect, 0, 0, 0, SIZE_SECTORS, GATE_SHUT)
             return
@@ -113,7 +157,7 @@ class Copying:
 
     def _unanswered(self, effect: LimitSync) -> None:
         """A step that a stop overtakes may stay without an answer."""
-        self.done(effect, None)
+        self._answer(effect, None)
 
     def _reached(
         self,
@@ -136,10 +180,10 @@ class Copying:
             next_dirty,
             problem,
             mismatched,
-            None,
+            self.world.quirks.write_count,
             unreadable,
         )
-        self.done(effect, event)
+        self._answer(effect, event)
 
     def _copy_next(
         self,

@@ -10,6 +10,7 @@ FAULTS_AND_WORK = {
     "fault_partition": 0.1,
     "messages lost": 5.0,
     "windows": 4.0,
+    "leads": 0.1,
     "blocks_compared": 1.0,
     "bits overtaken": 0.1,
     "blocks unequal without a bit": 0.004,

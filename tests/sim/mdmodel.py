@@ -89,6 +89,7 @@ class Sync:
     has_thread: bool = True  # only md's sync thread can wait for a failed write
     interrupted: bool = False  # a member came or went: md goes no further
     unreadable: tuple = ()  # found in this step
+    lead: object = None  # the next step, which md has begun by itself
 
 
 class MdArray:

@@ -17,7 +17,7 @@ from mdcluster.core.effects import Activate, ShutGate, Stopped, ZeroSlot
 from mdcluster.core.election import Election
 from mdcluster.core.events import Fenced, Held, Sampled, SyncReached
 from mdcluster.core.joint_timing import JointTiming
-from mdcluster.core.leader import commits, evaluation, keeper, outages, resync
+from mdcluster.core.leader import commits, evaluation, keeper, outages, resync, sync_bitmap
 from mdcluster.core.leader.announcer import Announcer
 from mdcluster.core.leader.applied import AppliedBy
 from mdcluster.core.leader.commits import Commits
@@ -26,6 +26,7 @@ from mdcluster.core.leader.keeper import Keeper
 from mdcluster.core.leader.outages import SuperblockOutages
 from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
+from mdcluster.core.leader.sync_bitmap import BitmapUse
 from mdcluster.core.leader.tracks import Commit, Stage, Track
 from mdcluster.core.ledger import is_quorum
 from mdcluster.core.local.block_sizes import BlockSizes
@@ -151,6 +152,11 @@ def _announce_and_complete(self: Pass, copying: tuple[int, int]) -> None:
     _announce_ahead(self, copying)
 
 
+def _forgets_the_lead(self: Pass, copying: tuple[int, int]) -> None:
+    self._lead_to = 0
+    _announce_ahead(self, copying)
+
+
 def _zero_first(self: Pass) -> None:
     if self.kind is SyncKind.BITMAP:
         for slot in self._to_zero:
@@ -215,7 +221,7 @@ def _recovery_goes_on(state: ArrayState, change: EndLife, context: Any) -> Any:
 
 
 def _at_its_position(self: Pass, first_dirty: int) -> None:
-    if self._by_bitmap:
+    if self._bitmap.skips_clean:
         self._complete = max(self._complete, min(first_dirty, self._end))
 
 
@@ -434,6 +440,13 @@ PLANTED: dict[str, Planted] = {
     "window_done_when_next_announced": Planted(
         ((Pass, "_announce_ahead", _announce_and_complete),), scenes.mix_of(scenes.hand_over), "(6)"
     ),
+    "lead_is_forgotten": Planted(
+        ((Pass, "_announce_ahead", _forgets_the_lead),),
+        scenes.mix_of(
+            scenes.paused, quirks=Quirks(outlives=True, seems_idle=True, window_max_blocks=4)
+        ),
+        "(6)",
+    ),
     "slot_zeroed_too_early": Planted(
         ((Pass, "_set_bits", _zero_first),), scenes.mix_of(scenes.slow_crash), "(7)"
     ),
@@ -512,7 +525,7 @@ PLANTED: dict[str, Planted] = {
         "(6)",
     ),
     "leaves_gaps_while_a_role_is_vacant": Planted(
-        ((resync, "vacant_roles", lambda state: ()),),
+        ((sync_bitmap, "vacant_roles", lambda state: ()),),
         scenes.mix_of(
             scenes.dies_as_a_member_fails,
             disks=3,
@@ -532,7 +545,7 @@ PLANTED: dict[str, Planted] = {
         "acknowledged was",
     ),
     "re_add_goes_on_by_lost_bits": Planted(
-        ((Pass, "_marks_all", property(lambda self: self.kind is SyncKind.RESYNC)),),
+        ((BitmapUse, "marks_all", property(lambda self: self._resyncs)),),
         scenes.mix_of(overtaking.crashes_as_a_member_returns, disks=3, **_OVERTAKING),
         "acknowledged was",
     ),
@@ -664,7 +677,7 @@ PLANTED: dict[str, Planted] = {
         "no bit set",
     ),
     "replacement_lacks_the_bits_of_a_stopped_node": Planted(
-        ((Pass, "_hands_on_bits", False),),
+        ((BitmapUse, "hands_on_bits", False),),
         scenes.mix_of(splitting.replaced_while_stopped, assume_clean=True),
         "acknowledged was",
     ),

@@ -627,7 +627,8 @@ class ArrayShell(Copying):
         def drained() -> None:
             held = self.md(effect.array) or array  # it may have restarted while this was late
             held.moving = False
-            self.done(effect, Held(effect.array, lo, hi, held.clean, ""))
+            count = self.world.quirks.write_count
+            self.done(effect, Held(effect.array, lo, hi, held.clean, "", write_count=count))
 
         if self.host.holds_late_us:
             self.host.later(self.host.holds_late_us, self._hold_late, effect, activation, drained)

@@ -124,6 +124,7 @@ def random_mix(seed: int) -> Mix:
     quirks.stalls = late_rng.random() < 0.5
     quirks.block_bytes = 4096 if seed % 11 == 0 else 512
     mix.overtaking = quirks.kernel_md and Random(f"overtaking {seed}").random() < 0.6
+    quirks.seems_idle = Random(f"seems idle {seed}").random() < 0.3
     mix.bad_sectors = seed
     if mix.overtaking:
         mix.quiet_us += 30 * SECOND_US  # the writer role visits the nodes of each array once more

@@ -96,6 +96,11 @@ class Quirks:
     outlives: bool = False  # md, and lives, outlive their daemons
     fence_agent: bool = False  # a silent host is powered off; else one waits for an end
     stable_after_us: int = 0  # how long after a death all reads must be stable; 0: not checked
+    seems_idle: bool = False  # no write is counted, so windows grow and slide under any load
+
+    @property
+    def write_count(self) -> int | None:
+        return 0 if self.seems_idle else None
 
     @property
     def embedded(self) -> bool:

@@ -6,7 +6,10 @@ from tests.vm.lab import Lab
 from tests.vm.suite import run_inside
 
 LAB = {"nodes": 1, "memory_mib": 768}
-QUICK = "no_write_in_flight or exactly_the_range or ignores_positions or chunk_that_was_interrupted"
+QUICK = (
+    "no_write_in_flight or exactly_the_range or ignores_positions or chunk_that_was_interrupted "
+    "or its_lead"
+)
 
 
 @pytest.mark.smoke
@@ -14,7 +17,7 @@ def test_a_few_promises_of_the_port(lab: Lab, capsys: pytest.CaptureFixture[str]
     suite = "tests/vm/guest/test_kernel.py"
     output = run_inside(lab["node1"], capsys, suite, "-k", QUICK, limit_s=240)
 
-    assert "4 passed" in output
+    assert "6 passed" in output
 
 
 @pytest.mark.smoke

@@ -10,12 +10,6 @@ Rules of this file:
   the first window begins at 0, and no window leaves out what lies before it.
 * Complete means copied and flushed, all that was planned; checkpoints and what followers are
   told never exceed it. Nothing is left out but what the bitmap says is clean.
-* Before md copies by a bitmap (it then ignores positions) the bits are set, durable: those of
-  [complete, end) for a resync and after lost bits, those of other slots for dead lives and re-added
-  members.
-* While a member may still be re-added, every recovery first merges all slots into the writer's,
-  even a full recovery. The recovered member may outlive all others, and a node that was stopped
-  when it was attached has not written its slot there (docs/adr/0021).
 * A slot is zeroed only once its bits are durable in the own slot, and before anything is
   copied: what a later writer finds dirty is then only what was not copied yet. In a resync,
   that may give way to a recovery which clears the own slot, only once what its bits say is
@@ -31,6 +25,11 @@ Rules of this file:
 At full speed the next window is announced while the present one is copied. With a speed limit
 each window is released before the pause that keeps the speed.
 
+While no node writes, the window slides: suspended >= allowed >= copied >= complete. md may copy
+one window past the step that it reports, the *lead*, so it goes on during the flush. md's limit
+cannot be lowered: the lead is confirmed before it is given, and the next step is exactly the lead,
+whatever else is due.
+
 Messages: see :mod:`mdcluster.core.local.holds` for the followers' side and the serials of holds.
 Positions everywhere but in Hold and HoldAck. A SyncStopped is the last word of all steps before
 it: one that was cut short may go unanswered, none is answered later.
@@ -43,7 +42,13 @@ from mdcluster.core.effects import LimitSync, MergeBits, SetBits, StartSync, Sto
 from mdcluster.core.env import Env, TimerKey
 from mdcluster.core.events import BitsSet, SlotZeroed, SyncReached, SyncStopped
 from mdcluster.core.leader.announcer import Announcer
-from mdcluster.core.leader.windows import Pace
+from mdcluster.core.leader.checkpoints import (  # noqa: F401  released names
+    CHECKPOINT_PATIENCE,
+    IDLE_CHECKPOINT_INTERVALS,
+    CheckpointSchedule,
+)
+from mdcluster.core.leader.sync_bitmap import BitmapUse
+from mdcluster.core.leader.windows import Pace, midpoint
 from mdcluster.core.local.activity import Activity
 from mdcluster.core.messages import HoldAck, HoldReport
 from mdcluster.core.model import (
@@ -54,7 +59,6 @@ from mdcluster.core.model import (
     DeviceId,
     EndSync,
     Life,
-    MemberState,
     NoteBadSectors,
     SyncKind,
     SyncLimits,
@@ -62,12 +66,10 @@ from mdcluster.core.model import (
 from mdcluster.core.ranges import Ranges, difference, intersection, union
 from mdcluster.core.rules.bad_sectors import in_words, too_many
 from mdcluster.core.rules.geometry import (
-    awaits_re_add,
     chunk_start,
     end_sectors,
     positions_of,
     unequal_to_sectors,
-    vacant_roles,
 )
 from mdcluster.core.waits import Cause, Wait
 
@@ -75,12 +77,6 @@ TRIES_MAX = 8
 """Failures in a row after which a pass is stuck: its backoff then grows to STUCK_RETRY_MS."""
 
 STUCK_RETRY_MS = 60_000
-
-IDLE_CHECKPOINT_INTERVALS = 5
-"""Between checkpoints while windows are large: otherwise each window would pay for a commit."""
-
-CHECKPOINT_PATIENCE = 10
-"""For how many intervals a checkpoint may be on its way before another one is proposed."""
 
 
 class Phase(Enum):
@@ -130,15 +126,9 @@ class Pass:
         self._unreadable: Ranges = ()  # found within the span
         self._complete = max(start_sectors, sync.position_sectors)
         self._phase = Phase.NEW
-        dirty = tuple(slot for slot in state.slots if slot.dirty)
-        everything = merge_all or self.kind is SyncKind.RECOVER
-        # A write of this node that the returning member missed may still be blocked. Its bit is
-        # on disk, but md marks the chunk for copying only when the write ends.
-        own_too = self.kind is SyncKind.RECOVER and any(m.by_bitmap for m in state.writable)
-        slots = [s for s in state.slots if own_too or s.life != env.me] if everything else dirty
-        self._to_merge = tuple(sorted({*state.kept_slots, *(s.index for s in slots)}))
-        self._dirty = dirty if self.kind is not SyncKind.RECOVER else ()
-        self._bits_from = max(self._complete, _resume_sectors(state))
+        self._bitmap = BitmapUse(state, self.kind, env.me, merge_all)
+        self._dirty = self._bitmap.dirty_slots
+        self._bits_from = max(self._complete, self._bitmap.resume_sectors)
         if self._dirty:
             self._complete = 0  # they may have left bits below; only dirty ranges are copied
         self._to_zero = list(self._dirty)
@@ -147,6 +137,8 @@ class Pass:
         # known of all below `complete`
         self._mismatched = state.mismatched_sectors if self.kind in LOOKING else 0
         self._copying: tuple[int, int] | None = None
+        self._lead_to = 0  # where the lead of this step ends; 0: it has none
+        self._dense = False  # the last step ended in a dirty range
         self._clean_to = 0  # nothing is dirty between complete and here
         self._due_ms = 0  # no new window before
         self._pace = Pace(env, limits, background=sync.background)
@@ -157,8 +149,7 @@ class Pass:
         self._hold_tries = 0
         self._problem = ""
         self._reasons: set[str] = set()
-        self._checkpoint_ms = env.now_ms
-        self._checkpointed = self._checkpoint_asked = sync.position_sectors
+        self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
         self._targets = _copied_members(state)
 
     def limit(self, limits: SyncLimits) -> None:
@@ -312,15 +303,15 @@ class Pass:
             self._let_go()
             return
         more_listed = state.unreadable != self._state.unreadable
-        self._state = state
-        self._checkpointed = max(self._checkpointed, state.sync.position_sectors)
+        self._state = self._bitmap.state = state
+        self._checkpoints.committed(state.sync.position_sectors)
         targets = _copied_members(state)
         if targets != self._targets or (more_listed and self._phase is Phase.HALTED):
             self._targets = targets
             self._tries = 0
             if self._phase in (Phase.BITS, Phase.ZEROING, Phase.RUNNING, Phase.HALTED):
                 self._halt(0)  # what is copied, and where bits lie, has changed
-            elif self._phase is Phase.CLOSING and self._hands_on_bits:
+            elif self._phase is Phase.CLOSING and self._bitmap.hands_on_bits:
                 self._holds.release_whole(self._complete)
                 self._halt(0)
 
@@ -408,43 +399,15 @@ class Pass:
         lo = self._bits_from = max(self._complete, self._bits_from)
         if not self._state.writes_bitmap:
             self._start()  # md then copies by position
-        elif lo < self._end and self._marks_all and not self._bits_set:
+        elif lo < self._end and self._bitmap.marks_all and not self._bits_set:
             self._bits_asked += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
-        elif self._by_bitmap or self._hands_on_bits:
+        elif self._bitmap.skips_clean or self._bitmap.hands_on_bits:
             self._bits_asked += 1
-            self._bits_set = self._marks_all
-            self._env.emit(MergeBits(self.array, self.serial, self._to_merge))
+            self._bits_set = self._bitmap.marks_all
+            self._env.emit(MergeBits(self.array, self.serial, self._bitmap.slots_to_merge))
         else:
             self._start()
-
-    @property
-    def _by_bitmap(self) -> bool:
-        """Whether clean ranges need no copying: not for a resync, nor for a new member."""
-        if self.kind is not SyncKind.RECOVER:
-            return bool(self._dirty)
-        members = [m for m in self._state.members if m.state is MemberState.RECOVERING]
-        return all(m.by_bitmap for m in members)
-
-    @property
-    def _marks_all(self) -> bool:
-        """Whether everything has to be copied although md goes by its bitmap."""
-        if self.kind is not SyncKind.RECOVER:
-            return self.kind is SyncKind.RESYNC
-        members = [m for m in self._state.members if m.state is MemberState.RECOVERING]
-        return self._by_bitmap and any(m.full_recovery for m in members)
-
-    @property
-    def _hands_on_bits(self) -> bool:
-        """Whether the recovering members need all slots' bits for the sake of an absent member."""
-        return self.kind is SyncKind.RECOVER and awaits_re_add(self._state)
-
-    @property
-    def _notes_writes(self) -> bool:
-        """Whether md means to copy each own write of meanwhile: while a role is vacant, and newer
-        kernels also while a member recovers (drivers/md/md-bitmap.c, bitmap_endwrite)."""
-        recovers = any(m.state is MemberState.RECOVERING for m in self._state.members)
-        return recovers or bool(vacant_roles(self._state))
 
     def on_bits_set(self, event: BitsSet) -> None:
         if event.serial != self.serial or not self._bits_asked:
@@ -455,12 +418,12 @@ class Pass:
         if event.problem:
             self._put_off(f"cannot update the bitmap: {event.problem}")
             return
-        if self._marks_all and self._by_bitmap and not self._bits_set:
+        if self._bitmap.marks_all and self._bitmap.skips_clean and not self._bits_set:
             self._bits_set = True
             self._set_bits()
             return
         self._bits_set = False
-        if self.kind is SyncKind.RECOVER and not self._by_bitmap:
+        if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean:
             self._start()  # the bits are for an absent member; this recovery copies everything
             return
         self._place(event.next_dirty_sectors)
@@ -479,7 +442,7 @@ class Pass:
         self._complete = self._clean_to = first_dirty
         if first_dirty < self._end:
             self._clean_to = chunk_start(self._state, first_dirty)
-            self._complete = 0 if self._notes_writes else self._clean_to
+            self._complete = 0 if self._bitmap.notes_writes else self._clean_to
 
     def _zero(self) -> None:
         self._phase = Phase.ZEROING
@@ -502,7 +465,7 @@ class Pass:
         self._zero()
 
     def _start(self) -> None:
-        self._phase = Phase.RUNNING
+        self._phase, self._dense = Phase.RUNNING, False
         if self._complete < self._end and not self._started:
             self._started = True
             self._env.emit(StartSync(self.array, self.serial, self.kind, self._complete))
@@ -535,10 +498,21 @@ class Pass:
         elif lo < self._complete and not self._holds.confirmed:
             self._announce(hi)  # what is complete need not wait for the laggard
         if self._holds.confirmed:
-            self._copy(self._holds.window[1])
+            hi = self._holds.window[1]
+            self._copy(midpoint(self._state, self._complete, hi) if self._slides else hi)
+
+    @property
+    def _slides(self) -> bool:
+        """Whether a step may have a lead. Not before a clean range, which is skipped instead, and
+        not in a check or repair, whose count of mismatches must end where the step ends."""
+        is_simple = self._dense and not self._to_zero and self.kind not in LOOKING
+        return is_simple and self._pace.unhindered and not self._reasons
+
+    def _update_idle(self) -> None:
+        self._pace.idle = self._activity.idle and self._holds.others_idle
 
     def _window_end(self, lo: int) -> int:
-        self._pace.idle = self._activity.idle and self._holds.others_idle
+        self._update_idle()
         return min(self._pace.window_end(self._state, max(lo, self._clean_to)), self._end)
 
     def _announce(self, hi: int) -> None:
@@ -547,18 +521,20 @@ class Pass:
 
     def _copy(self, hi: int) -> None:
         lo_held, hi_held = self._holds.window
-        assert self._holds.confirmed and lo_held <= self._complete < hi <= hi_held
+        assert self._holds.confirmed or hi == self._lead_to
+        assert lo_held <= self._complete < hi <= hi_held
         self._copying = (self._complete, hi)
+        self._lead_to = hi_held if hi < hi_held and self._slides and self._holds.confirmed else 0
         self._pace.begins()
         self._hold_tries = 0
-        self._env.emit(LimitSync(self.array, self.serial, hi))
+        self._env.emit(LimitSync(self.array, self.serial, hi, self._lead_to))
         self._announce_ahead(self._copying)
 
     def _announce_ahead(self, copying: tuple[int, int]) -> None:
         """Release what is complete; at full speed announce the next window as well."""
         lo, hi = self._holds.window
         ahead = hi
-        if hi == copying[1] and self._pace.ahead and not self._reasons:
+        if hi == max(copying[1], self._lead_to) and self._pace.ahead and not self._reasons:
             ahead = self._window_end(hi)
         if (copying[0], ahead) != (lo, hi):
             self._announce(ahead)
@@ -577,12 +553,18 @@ class Pass:
         self._tries, self._problem = 0, ""
         self._due_ms = self._pace.copied(max(lo, min(self._clean_to, hi)), hi, event.copied_sectors)
         self._activity.sample(event.write_count, self._env.now_ms)
+        self._update_idle()
         self._complete = hi
         self._mismatched += event.mismatched_sectors
         self._unreadable = union(self._unreadable, intersection(event.unreadable, self._span))
-        self._skip(event.next_dirty_sectors)
+        self._dense = event.next_dirty_sectors <= hi
+        if not self._lead_to:
+            self._skip(event.next_dirty_sectors)
         self._notify("sync_moved")
-        self._advance()
+        if self._lead_to:
+            self._copy(self._lead_to)
+        else:
+            self._advance()
         self._checkpoint()  # last: suspended writes must not wait for its journal write
 
     def _list_unreadable(self, found: Ranges) -> str:
@@ -602,23 +584,18 @@ class Pass:
         it does not copy. But it does where it notes those: then the next window covers all.
         """
         resync_from = self._bits_from if self.kind is SyncKind.RESYNC else 0
-        clean_to = min(next_dirty_sectors, self._end if self._by_bitmap else resync_from)
+        clean_to = min(next_dirty_sectors, self._end if self._bitmap.skips_clean else resync_from)
         if clean_to <= max(self._holds.window[1], self._complete):
             return
-        if self._notes_writes:
+        if self._bitmap.notes_writes:
             self._clean_to = clean_to
         else:
             self._complete = clean_to
 
     def _checkpoint(self) -> None:
-        now_ms = self._env.now_ms
-        pending = self._checkpointed < self._checkpoint_asked
-        usual = IDLE_CHECKPOINT_INTERVALS if self._pace.idle and self._pace.ahead else 1
-        wait_ms = self._env.timing.checkpoint_ms * (CHECKPOINT_PATIENCE if pending else usual)
-        if now_ms - self._checkpoint_ms < wait_ms:
-            return
-        if self._checkpointed < self._complete < self._end and not self._span:
-            self._checkpoint_ms, self._checkpoint_asked = now_ms, self._complete
+        due = self._checkpoints.is_due(self._complete, large_windows=self._pace.unhindered)
+        if due and self._complete < self._end and not self._span:
+            self._checkpoints.proposed(self._complete)
             self._propose(self.checkpoint())
 
     def _halt(self, delay_ms: int) -> None:
@@ -703,14 +680,6 @@ class Pass:
         slots = tuple(slot.life for slot in self._dirty)
         self._propose(EndSync(self.array, self.serial, slots, self._mismatched, self._unreadable))
         self._env.after(self._key("go"), self._env.timing.retry_max_ms)
-
-
-def _resume_sectors(state: ArrayState) -> int:
-    """Below this, interrupted full recoveries need only what the bitmaps show."""
-    if state.sync is None or state.sync.kind is not SyncKind.RECOVER:
-        return 0
-    members = (m for m in state.members if m.state is MemberState.RECOVERING and m.full_recovery)
-    return min((m.resume_sectors for m in members), default=0)
 
 
 def _copied_members(state: ArrayState) -> frozenset[DeviceId]:

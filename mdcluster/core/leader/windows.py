@@ -48,6 +48,12 @@ def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sector
     return min(hi, end_sectors(state))
 
 
+def midpoint(state: ArrayState, lo_sectors: int, hi_sectors: int) -> int:
+    """Where a window can be divided into two; `hi` if it is too small."""
+    half = (hi_sectors - lo_sectors) // 2
+    return min(window_end(state, lo_sectors, half, half), hi_sectors)
+
+
 def adapted(
     size_sectors: int, window_sectors: int, held_ms: int, target_ms: int, limits: SyncLimits
 ) -> int:
@@ -102,6 +108,11 @@ class Pace:
         return not (self.limits.speed_max_kib or self.background)
 
     @property
+    def unhindered(self) -> bool:
+        """Full speed while no node writes: windows are large, and they slide."""
+        return self.idle and self.ahead
+
+    @property
     def _tries(self) -> bool:
         return self._windows % TRIAL_EVERY == TRIAL_EVERY - 1
 
@@ -109,7 +120,7 @@ class Pace:
         """Where the next window ends, if it begins at `lo`."""
         size, limits = self.size_sectors, self._bounds()
         size = min(size, limits.window_max_sectors)
-        if self.idle and self.ahead:
+        if self.unhindered:
             size = min(max(size, self._idle_sectors), limits.window_max_sectors)
         elif self._tries:
             half = size >= 2 * limits.window_min_sectors
@@ -159,9 +170,9 @@ class Pace:
         return max(due_ms, now_ms + pause_ms)
 
     def _idle_window_ms(self) -> int:
-        """Half of the time that a range is suspended: it is announced one window ahead."""
+        """A third of the time that a range is suspended: it is announced two windows ahead."""
         timing = self._env.timing
-        return min(IDLE_TARGETS * timing.hold_target_ms, timing.hold_deadline_ms // 2) // 2
+        return min(IDLE_TARGETS * timing.hold_target_ms, timing.hold_deadline_ms // 2) // 3
 
     def _compare(self, sectors: int, took_ms: int) -> None:
         """What a window of no size would take, by this one and the one before."""

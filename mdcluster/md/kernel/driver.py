@@ -684,11 +684,16 @@ class KernelDriver:
         running.sync = sync
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
+        return await self.slide_sync(array, hi_sectors, 0)
+
+    async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
         sync = self._of(array).sync
         if sync is None:
             raise DriverError(f"array {self._of(array).array.md.name}: no sync was started")
         key = f"copying of {self._of(array).array.md.dir.name}"
-        return await self._workers.run(key, SYNC_DEADLINE_MS, lambda: sync.limit(hi_sectors))
+        return await self._workers.run(
+            key, SYNC_DEADLINE_MS, lambda: sync.limit(hi_sectors, lead_sectors)
+        )
 
     async def stop_sync(self, array: ArrayId) -> None:
         running = self._of(array)

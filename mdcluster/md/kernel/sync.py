@@ -8,6 +8,8 @@ md copies by itself; what is decided here is how far. Rules of this file:
   nothing may be marked there;
 * a stretch is done when md has come to its end, what it copied is flushed, no failure came up and
   at least what was planned has moved on the members;
+* md may run ahead of a stretch, by a lead that the cluster holds too, but never to where it could
+  finish: nobody watches it between two stretches;
 * when it has finished it is frozen at once, for then md would begin what is due next by itself;
 * md leaps over what is clean, whatever `sync_max` is: by chunks of the bitmap, or thousands of
   them at once. So it may finish in any stretch behind which nothing is marked;
@@ -40,6 +42,7 @@ from mdcluster.md.driver import DriverError, GateCheck, SyncStep
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached
 from mdcluster.md.kernel.copy import RefusedError, copy_range
+from mdcluster.md.kernel.flush_all import flush_all
 
 LOOK_MS: Final = 20
 """The first look when md tells nothing (sync_completed is notified at most stops). Later ones
@@ -73,6 +76,7 @@ class KernelSync:
         # Where md is, in array sectors: at the start all below is certain to be complete.
         self._at_sectors = array.md.geometry.array_range(position_sectors, self._end)[0]
         self._mismatched_sectors = 0
+        self._moved_before: int | None = None  # the members' counters, when md entered the lead
         self._stopping = False
         self._finished = False
         self._here: frozenset[DeviceId] = frozenset()  # who has a role, if we copy and not md
@@ -195,8 +199,11 @@ class KernelSync:
             by_md and array.record.copies_all and at > 0
         )
 
-    def limit(self, hi_sectors: int) -> SyncStep:
-        """Copy up to `hi`. DriverError if it fails or is stopped, GateShutError from the gate."""
+    def limit(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
+        """Copy up to `hi`, and let md go on to `lead`, where the next call has to end.
+
+        DriverError if it fails or is stopped, GateShutError from the gate.
+        """
         array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
         self._refuse_if_pending()
         self._refuse_if_stopped()
@@ -207,21 +214,30 @@ class KernelSync:
         if self._here:
             return self._copy_here(hi, end_sectors)
         planned = self._planned(lo, hi, end_sectors)
-        before, uncounted = self._moved(), 0
+        before = self._moved() if self._moved_before is None else self._moved_before
+        slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end
+        allowed, uncounted = lead_sectors if slides else hi, 0
+        allowed_sectors = self._copy_range(lo, allowed)[1]
         self._gate_check()
-        array.bad_blocks.window = self._at_sectors, end_sectors
+        array.bad_blocks.window = self._at_sectors, allowed_sectors
         if hi < self._end:
-            self._copy_below(hi)
+            self._copy_below(hi, allowed)
         elif any(m.entry.replacement for m in self._array.table.recovering):
             uncounted = self._to_the_last_piece(lo)
         else:
             self._to_the_end()
+        # Counted at once: what md copies of the lead must not hide what it left out before.
+        in_lead = self._copied_in_lead(hi, allowed) if slides else 0
+        after, copies = self._moved(), self._copies()
         self._flush()
         self._refuse_if_pending()
         if array.bad_blocks.any:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
         found = self._found()
-        moved = (self._moved() - before) // self._copies() + uncounted
+        moved = max((after - before) // copies + uncounted - in_lead, 0)
+        # What exceeds this step counts for the next, but not more than md can have copied of it.
+        lead_max = copies * (allowed_sectors - end_sectors)
+        self._moved_before = max(before + copies * planned, after - lead_max) if slides else None
         if not all(m.dir.is_counted for m in self._counted()):
             moved = planned  # md has reached the limit without an error; nothing more can be seen
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
@@ -288,9 +304,9 @@ class KernelSync:
         self._refuse_if_stopped()
         self._gate_check()
 
-    def _copy_below(self, hi: int) -> None:
+    def _copy_below(self, hi: int, allowed: int) -> None:
         limit, end = self._md_position(hi), self._md_position(self._end)
-        self._array.md.dir.write("sync_max", limit)
+        self._array.md.dir.write("sync_max", self._md_position(allowed))
         self._wait(limit)
         done = self._array.md.dir.sync_completed_sectors
         if done is not None and limit <= done < end:
@@ -307,7 +323,7 @@ class KernelSync:
         array = self._array
         last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
-            self._copy_below(last)
+            self._copy_below(last, last)
         array.freezer.freeze()
         *_, unreadable = self._copy_held([array.md.geometry.array_range(max(lo, last), self._end)])
         if unreadable:
@@ -408,17 +424,8 @@ class KernelSync:
             )
 
     def _flush(self) -> None:
-        for member in self._copied():
-            try:
-                fd = os.open(member.path, os.O_RDONLY | os.O_CLOEXEC)
-                try:
-                    os.fsync(fd)
-                finally:
-                    os.close(fd)
-            except OSError as error:
-                raise DriverError(
-                    f"array {self._array.md.name}: {member.path}: flush: {error.strerror}"
-                ) from None
+        if problem := flush_all([member.path for member in self._copied()]):
+            raise DriverError(f"array {self._array.md.name}: {problem}")
 
     # --- how much -----------------------------------------------------------------------------
 
@@ -455,6 +462,14 @@ class KernelSync:
         if slot is not None and self.by_bitmap:
             return slot.needed_sectors(self._at_sectors, end_sectors)
         return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
+
+    def _copied_in_lead(self, hi: int, allowed: int) -> int:
+        """How much md must have copied beyond `hi`, by the position that it reports."""
+        lo, slot = self._md_position(hi), self._array.bitmap.slot
+        done = min(self._array.md.dir.sync_completed_sectors or 0, self._md_position(allowed))
+        if done <= lo:
+            return 0
+        return slot.needed_sectors(lo, done) if slot is not None and self.by_bitmap else done - lo
 
     def _copy_range(self, lo: int, hi: int) -> tuple[int, int]:
         return self._array.md.geometry.copy_range(lo, hi)

@@ -645,6 +645,45 @@ def test_windows_grow_only_while_every_node_is_idle(follower_idle, own_writes, g
     assert bench.held(N2) == (8 * MIB, (48 if grows else 24) * MIB)
 
 
+def sliding(state=None):
+    """Idle nodes and windows of 8 MiB; the first is complete."""
+    bench = Bench(state or resync(), (N2,), limits=SyncLimits(window_max_sectors=8 * MIB))
+    bench.running()
+    for _ in range(2):
+        bench.ack(N2, idle=True)
+    return bench, bench.reached(8 * MIB, writes=0)
+
+
+def test_a_lead_is_given_only_once_it_is_confirmed():
+    bench, effects = sliding()
+    assert effects == [LimitSync(ARRAY, 1, 12 * MIB, 16 * MIB)]
+    assert bench.held(N2) == (8 * MIB, 24 * MIB)
+    assert bench.reached(12 * MIB, writes=0) == [LimitSync(ARRAY, 1, 16 * MIB)]
+
+
+def test_a_pause_waits_for_the_lead():
+    bench, _ = sliding()
+    bench.ack(N2, idle=True)
+    bench.now.suspend("a node joins")
+    assert bench.reached(12 * MIB, writes=0) == [LimitSync(ARRAY, 1, 16 * MIB)]
+    assert not bench.idle() and bench.held(N2) == (12 * MIB, 24 * MIB)
+    assert bench.reached(16 * MIB, writes=0) == []
+    assert bench.idle() and bench.held(N2) == (0, 0)
+
+
+def test_a_failed_step_keeps_its_lead_suspended_until_md_has_stopped():
+    bench, _ = sliding()
+    assert bench.reached(12 * MIB, problem="read error") == [StopSync(ARRAY, 1)]
+    assert bench.held(N2) == (8 * MIB, 24 * MIB)
+    bench.stopped()
+    assert bench.held(N2) == (0, 0)
+
+
+def test_a_check_has_no_lead():
+    state = syncing(mirror(), SyncKind.CHECK)
+    assert sliding(state)[1] == [LimitSync(ARRAY, 1, 16 * MIB)]
+
+
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
     """Or a member that comes back after an hour would take as long as a new one."""
     bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=32768))

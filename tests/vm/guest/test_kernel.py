@@ -306,6 +306,29 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await writing
 
     @pytest.mark.parametrize("level", [1, 10])
+    async def test_md_copies_its_lead_and_no_more(self, lab: KernelLab, level: int) -> None:
+        first, second = member(0).device, member(1).device
+        await lab.start(array(level=level))
+        lab.put(second, 0, os.urandom(SIZE_SECTORS * SECTOR))
+        before, wanted = lab.data_of(second), lab.data_of(first)
+        await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
+        await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
+        for hi in (1024, 2048):
+            step = await lab.driver.slide_sync(ARRAY, hi, hi + 1024)
+            assert step.position_sectors == step.next_dirty_sectors == hi
+            assert step.planned_sectors == step.copied_sectors > 0
+            end = (hi + 1024) * SECTOR
+            await until(lambda end=end: lab.data_of(second) == wanted[:end] + before[end:])
+
+        step = await lab.driver.slide_sync(ARRAY, 3072, SIZE_SECTORS)  # md would finish unwatched
+        assert step.planned_sectors == step.copied_sectors > 0
+        await asyncio.sleep(0.5)
+        assert lab.data_of(second)[3072 * SECTOR :] == before[3072 * SECTOR :]
+        await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+        await lab.driver.stop_sync(ARRAY)
+        assert lab.data_of(second) == wanted
+
+    @pytest.mark.parametrize("level", [1, 10])
     async def test_a_foreign_sync_action_copies_nothing(self, lab: KernelLab, level: int) -> None:
         """`checkarray --cancel --all` writes idle to every array."""
         action = Path("/sys/block/md_data/md/sync_action")

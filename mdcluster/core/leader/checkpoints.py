@@ -1,0 +1,29 @@
+"""When the progress of a pass is committed."""
+
+from mdcluster.core.env import Env
+
+IDLE_CHECKPOINT_INTERVALS = 5
+"""Between checkpoints while windows are large: otherwise each window would pay for a commit."""
+
+CHECKPOINT_PATIENCE = 10
+"""For how many intervals a checkpoint may be on its way before another one is proposed."""
+
+
+class CheckpointSchedule:
+    def __init__(self, env: Env, position_sectors: int) -> None:
+        self._env = env
+        self._proposed_ms = env.now_ms
+        self._committed_sectors = self._proposed_sectors = position_sectors
+
+    def committed(self, position_sectors: int) -> None:
+        self._committed_sectors = max(self._committed_sectors, position_sectors)
+
+    def is_due(self, complete_sectors: int, *, large_windows: bool) -> bool:
+        intervals = IDLE_CHECKPOINT_INTERVALS if large_windows else 1
+        if self._committed_sectors < self._proposed_sectors:
+            intervals = CHECKPOINT_PATIENCE
+        waited = self._env.now_ms - self._proposed_ms >= self._env.timing.checkpoint_ms * intervals
+        return waited and self._committed_sectors < complete_sectors
+
+    def proposed(self, position_sectors: int) -> None:
+        self._proposed_ms, self._proposed_sectors = self._env.now_ms, position_sectors

@@ -1,0 +1,17 @@
+"""Members are flushed at the same time, and no failure is lost."""
+
+import os
+import threading
+
+from mdcluster.md.kernel.flush_all import flush_all
+
+
+def test_all_are_flushed_at_once(tmp_path, monkeypatch):
+    together = threading.Barrier(3, timeout=30)
+    monkeypatch.setattr(os, "fsync", lambda _: together.wait())
+    assert flush_all([str(tmp_path), __file__, os.devnull]) == ""
+
+
+def test_a_failure_in_another_thread_is_reported(tmp_path):
+    gone = str(tmp_path / "gone")
+    assert flush_all([str(tmp_path), gone]) == f"{gone}: flush: No such file or directory"
