@@ -172,7 +172,7 @@ class Pace:
     def _idle_window_ms(self) -> int:
         """A third of the time that a range is suspended: it is announced two windows ahead."""
         timing = self._env.timing
-        return min(IDLE_TARGETS * timing.hold_target_ms, timing.hold_deadline_ms // 2) // 3
+        return min(IDLE_TARGETS * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
 
     def _compare(self, sectors: int, took_ms: int) -> None:
         """What a window of no size would take, by this one and the one before."""
