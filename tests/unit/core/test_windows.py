@@ -128,10 +128,11 @@ def test_no_window_is_meant_to_last_as_long_as_its_deadline() -> None:
 
 
 def test_idle_nodes_get_nearly_the_speed_of_the_disks():
+    """Even without a lead, which would hide the fixed part: that takes 5 % of a 667 ms window."""
     disks = Disks(fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB))
     disks.pace.idle = True
-    assert disks.copy(40) > 0.95 * 150
-    assert max(disks.held_ms) < 2500
+    assert disks.copy(40) > 0.93 * 150
+    assert 1200 < median(disks.held_ms) < max(disks.held_ms) < 1600, "two windows' time"
     disks.pace.idle = False
     disks.copy(10)
     assert max(disks.held_ms[42:]) < 500, "only the windows already announced are long"
