@@ -1,6 +1,7 @@
 """Rolling upgrades from earlier releases under a mounted kernel array."""
 
 import shlex
+import time
 
 import pytest
 
@@ -136,6 +137,7 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
             cluster.writer()
             for array in arrays:
                 cluster.until_running(array, *cluster.daemons)
+            time.sleep(TIMING["election_min_ms"] / 1000)  # until it votes again: see UPGRADE.md
             load.progress()
         cluster.until(all_gated, "every member has a gate on every node")
         load.progress()
@@ -150,5 +152,5 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
         assert cluster.members(array) == dict.fromkeys(disks, "in_sync")
         assert cluster.detail(array).sync is None
     for event in ("sync_started", "member_failed"):
-        assert [line for name in cluster.daemons for line in cluster.events(name, event)] == []
+        assert not any(cluster.events(name, event) for name in cluster.daemons), cluster.logs(200)
     assert [asked for asked in lab.fence.asked if asked.action == "off"] == [], cluster.logs(200)
