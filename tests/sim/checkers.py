@@ -685,14 +685,14 @@ class Checkers:
 
     def _without_dropped(self, state):
         """A failure counts once it is committed and every md has stopped reading the member, even
-        if no node has finished applying it."""
+        if no node has finished applying it. Plain md takes it from a released array's members."""
         newest = self.committed_newest[state.uuid].state
         arrays = [h.md.arrays.get(state.uuid) for h in self.world.hosts if h.md_up]
         read = {
             leg.device for array in arrays if array for leg in array.legs if len(leg.bad) < BLOCKS
         }
         kept = read | {m.device for m in newest.writable}
-        if not any(arrays) or all(m.device in kept for m in state.in_sync):
+        if not (any(arrays) or newest.released) or all(m.device in kept for m in state.in_sync):
             return state
         return replace(state, members=tuple(m for m in state.members if m.device in kept))
 

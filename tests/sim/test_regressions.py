@@ -294,6 +294,7 @@ def test_violation_returns_only_without_its_fix(name):
         160002465,  # a repair ends just before the last checks
         160002734,  # a raid10's last copy refuses a write that its mirror took, in a range move
         180000385,  # a write that a replacement failed is still held when the bits are merged
+        200006504,  # a member fails while no md runs the array, which plain md then gets
     ],
 )
 def test_seed_settles(seed):
