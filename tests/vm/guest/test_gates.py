@@ -172,6 +172,23 @@ async def test_a_commit_ends_reads_of_a_healthy_member_before_it_is_applied(lab)
     assert await reading == DATA
 
 
+async def test_a_held_read_does_not_cost_the_spare(lab):
+    """raid1 would mend the read by writing to the spare, which must then be failed as well."""
+    await started(lab, array())
+    failing, spare = member(1).device, member(2, MemberState.RECOVERING, role=1)
+    lab.driver.avoid_reads(ARRAY, [member(0).device])
+    await lab.driver.pin_reads(ARRAY, False)
+    await lab.driver.add(ARRAY, member(2, MemberState.SPARE, role=-1), lab.path(spare.device))
+    await lab.driver.fail(ARRAY, failing)
+    await lab.driver.add(ARRAY, spare, lab.path(spare.device))
+    reading = await waiting(lab.read(0, BLOCK))
+    await released(lab, 1)
+    assert await reading == OLD
+    assert lab.data_of(spare.device)[:BLOCK] != OLD
+    await lab.write(0, DATA)
+    assert not lab.failures()
+
+
 @LEVELS
 async def test_the_last_copy_is_waited_for(lab, level):
     await started(lab, array(level))
