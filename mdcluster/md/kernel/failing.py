@@ -5,7 +5,9 @@ uses it; until then its closed gate holds them (`failure.py`). A member without 
 when its I/O has returned, or when all other nodes are about to do the same.
 """
 
+import threading
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 
 from mdcluster.core.model import ArrayState, DeviceId
@@ -188,6 +190,8 @@ class Failures:
         try:
             if "faulty" not in member.dir.flags and not self.table.is_last_good(member):
                 self.md.set_faulty(member.md_number)
+            if self.table.recovering and "faulty" in member.dir.flags:
+                _forbid_rewrites(member)
         finally:
             member.gate.release()
 
@@ -246,6 +250,22 @@ class Failures:
                 member.dir.write("bad_blocks", f"{first} {length}")
             if not extents:
                 return
+
+
+def _forbid_rewrites(faulty: Attached) -> None:
+    """md would mend the reads that fail at the gate by writing to a recovering mirror, which could
+    undo another host's write and so fails that mirror. Not with `failfast` (handle_read_error).
+
+    The flag needs md's lock, whose holder may be waiting for this very gate.
+    """
+
+    def set_failfast() -> None:
+        with suppress(DriverError):  # it has been removed meanwhile
+            faulty.set_flag("failfast", "failfast", on=True)
+
+    thread = threading.Thread(target=set_failfast, name="failfast", daemon=True)
+    thread.start()
+    thread.join(STUCK_S)
 
 
 def _may_release(gate: Gate, *, everywhere: bool) -> bool:

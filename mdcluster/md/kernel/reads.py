@@ -79,7 +79,8 @@ class ReadPolicy:
         alone = self.table.has_single_copy
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
         for member in self.table.members.values():
-            member.set_flag("failfast", "failfast", on=self._one_reader and not alone)
+            if not (member.failed and "faulty" in member.dir.flags):  # see `_forbid_rewrites`
+                member.set_flag("failfast", "failfast", on=self._one_reader and not alone)
 
     def balance(self) -> None:
         """Nothing to be resynced, for md: or it would begin that as soon as it is not frozen, and
