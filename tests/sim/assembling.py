@@ -131,7 +131,7 @@ class Assembler:
         if not forced or all(others & {*roles} for roles in layout_of(state).groups):
             world.check.fail(f"(5) {state.name} starts with an old copy of {member.device}")
         world.load["forced starts from an old copy"] += 1
-        world.check.rolled_back(state, member.role)
+        world.check.rolled_back(entry, member.role)
 
     def heal(self):
         """An old copy that the array still waits for is exchanged for the real disk."""

@@ -228,8 +228,10 @@ class Checkers:
             for key in [key for key in seen if key[0] == array and key[1] >= end]:
                 del seen[key]
 
-    def rolled_back(self, state: ArrayState, role: int) -> None:
+    def rolled_back(self, entry: Entry, role: int) -> None:
         """The administrator has given up the writes that this member lacks."""
+        state = entry.state
+        self.applied_newest[entry.key] = entry  # the stopped state never had the old copy
         layout = layout_of(state)
         elsewhere = {
             (uuid, block): value

@@ -295,6 +295,7 @@ def test_violation_returns_only_without_its_fix(name):
         160002734,  # a raid10's last copy refuses a write that its mirror took, in a range move
         180000385,  # a write that a replacement failed is still held when the bits are merged
         200006504,  # a member fails while no md runs the array, which plain md then gets
+        200013324,  # a forced start from an old copy is committed, but not yet applied
     ],
 )
 def test_seed_settles(seed):
