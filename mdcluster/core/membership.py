@@ -52,6 +52,7 @@ class Peer:
         self.ask = 0
         self.file_digest = ""
         self.digest = -1
+        self.caught_up = False  # its present daemon has, at some time in this term
         self.trouble = ""
         self.query_wait_ms = 0
 
@@ -122,7 +123,7 @@ class Membership:
     def _forget_process(self, life: Life) -> None:
         """What was asked for, and answered, by a process that is gone; its md runs on."""
         peer = self.peers[life.node]
-        peer.ask, peer.digest, peer.query_wait_ms = 0, -1, 0
+        peer.ask, peer.digest, peer.query_wait_ms, peer.caught_up = 0, -1, 0, False
         self.reports.pop(life, None)
         self._env.notify("node_restarted", node=life.node, name=self._env.name_of(life.node))
         self._writer.on_restarted(life)
@@ -187,7 +188,9 @@ class Membership:
         suspects = tuple(sorted(self.unsettled))
         for node in sorted(self.up):
             ask = self._grantable(node) if grants else 0
-            self._env.send(node, Beat(self._ledger.term, round_, ask, suspects), urgent=True)
+            behind = node not in self.peers or not self.peers[node].caught_up
+            beat = Beat(self._ledger.term, round_, ask, suspects, behind)
+            self._env.send(node, beat, urgent=True)
         self._env.after(("beat",), self._env.timing.heartbeat_ms)
 
     def _grantable(self, node: NodeId) -> int:

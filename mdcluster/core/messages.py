@@ -77,12 +77,16 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Beat:
-    """Writer -> everybody. granted_ask renews the I/O lease the receiver asked for in that ask."""
+    """Writer -> everybody. granted_ask renews the I/O lease the receiver asked for in that ask.
+
+    behind: the receiver's daemon has yet to catch up, or a change under way may list it.
+    """
 
     term: U32
     round: int
     granted_ask: int
     suspects: tuple[NodeId, ...]
+    behind: bool = added(False, since=5, optional=True)
 
 
 @dataclass(frozen=True, slots=True)

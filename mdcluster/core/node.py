@@ -267,6 +267,7 @@ class Node:
             still=self._be_still,
             stay=self._stay_in,
             outlives=self._outlives,
+            behind=self._start > 1,
         )
         self.feeding = Feeding(env, self.ledger, self.replica)
         in_use = self.replica.in_use
@@ -354,6 +355,7 @@ class Node:
         )
         self.writer.try_give_word()
         self._try_report()
+        self.departures.behind &= not self.election.ready  # a writer has every commit
         if self.election.handing_over is None:
             self.departures.try_stop()
         self.feeding.tend(self.membership.io_lease_until_ms)
@@ -435,6 +437,7 @@ class Node:
 
     def on_beat(self, sender: Life, msg: Beat) -> None:
         self.witness_setup.report_to(sender.node)
+        self.departures.behind &= msg.behind
         if msg.granted_ask:
             self.read_leases.on_grant(msg.term)
         self.membership.on_beat(sender, msg, self.replica.digest, self.lines_digest)

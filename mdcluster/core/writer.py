@@ -134,7 +134,9 @@ class Writer:
 
     def check_behind(self, node: NodeId) -> None:
         """A node's digest tells whether it lacks a commit or a release."""
-        self._node.commits.on_digest(node, self._node.membership.peers[node].digest)
+        commits, peer = self._node.commits, self._node.membership.peers[node]
+        commits.on_digest(node, peer.digest)
+        peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
 
     def on_first_report(self, life: Life) -> None:
         """A node has answered: none of its late writes is still to come; project again."""

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from mdcluster.core.leader.commits import Commits
-from mdcluster.core.local.replica import Replica
+from mdcluster.core.local.departures import Departures
 from tests.scenarios.runner import Runner
 from tests.scenarios.script import ScenarioError
 
@@ -24,6 +24,17 @@ def test_force_that_is_not_stored_is_caught(monkeypatch):
 
 
 def test_stop_that_waits_for_no_writer_is_caught(monkeypatch):
-    monkeypatch.setattr(Replica, "unapplied", set())
+    monkeypatch.setattr(Departures, "behind", property(lambda _: False, lambda *_: None), False)
     with pytest.raises(ScenarioError, match="does not hold"):
         Runner(Path(__file__).with_name("shutdown-before-catching-up.txt")).run()
+
+
+@pytest.mark.parametrize(
+    "has_caught_up",
+    [lambda *_: True, lambda commits, digest: digest == commits.expected_digest()],
+    ids=["always", "during a round"],
+)
+def test_daemon_taken_for_caught_up_is_caught(has_caught_up, monkeypatch):
+    monkeypatch.setattr(Commits, "has_caught_up", has_caught_up)
+    with pytest.raises(ScenarioError, match="does not hold"):
+        Runner(Path(__file__).with_name("shutdown-after-preparing.txt")).run()

@@ -733,6 +733,12 @@ class Commits:
             self._digest = digest(applied, self._released)
         return self._digest
 
+    def has_caught_up(self, reported: int) -> bool:
+        """Whether a node with this digest has every commit, and no change is about to be one."""
+        if not self._election.ready or reported != self.expected_digest():
+            return False
+        return all(t.stage in (Stage.IDLE, Stage.PROJECTING) for t in self.tracks.values())
+
     def on_digest(self, node: NodeId, reported: int) -> None:
         if reported != self.expected_digest():
             self.catch_up(node)

@@ -22,7 +22,8 @@ Rules of this file:
 * a departure that is not committed when the daemon exits becomes a leave record. Others may
   believe that at any later time, so the array is never run in that stay again;
 * where arrays outlive the daemon, its orderly stop leaves those in use running;
-* there, a new daemon may be listed by a commit that it has missed, so its stop waits for a writer;
+* there, a new daemon may be listed by a commit that it has missed, even of an array that it has
+  never stored. So its stop waits until a writer finds it caught up;
 * a node that stops takes back what it has prepared to run: behind the commit that lists it.
 """
 
@@ -99,13 +100,16 @@ class Departures:
         still: Callable[[], bool],
         stay: Callable[[ArrayId], int],
         outlives: bool,
+        behind: bool = False,
     ) -> None:
         """still: copy no more; whether all that was under way has ended. stay: that of this life,
-        as far as is known here (0: none). outlives: md's arrays."""
+        as far as is known here (0: none). outlives: md's arrays. behind: an earlier daemon may
+        have prepared an array for this life."""
         self._env = env
         self._still = still
         self._stay = stay
         self._outlives = outlives
+        self.behind = behind
         self.kept: dict[ArrayId, str] = {}  # in use when the daemon was to stop: by whom
         self._replica = replica
         self._holds = holds
@@ -375,7 +379,7 @@ class Departures:
             self.leave(array, STOPS, force=not self._outlives)
         if going or self._leaving or self._asks.pending or (self.kept and not self._still()):
             return
-        if self._outlives and self._replica.unapplied.difference(self.kept):
+        if self._outlives and self.behind:
             return
         self._env.timers.cancel((SHUTDOWN_TIMER,))
         self.on_shutdown_timer()

@@ -99,11 +99,6 @@ class Replica:
         return sorted(key for key in self._inherited if key in self._ledger.entries)
 
     @property
-    def unapplied(self) -> set[str]:
-        """Stored arrays of which this process has applied no commit yet."""
-        return self._ledger.entries.keys() - self.applied.keys() - {CLUSTER_KEY}
-
-    @property
     def unknown(self) -> list[str]:
         """Inherited arrays that no commit known here is about."""
         return sorted(key for key in self._inherited if key not in self._ledger.entries)
