@@ -4,12 +4,13 @@ Each node reads the headers itself: its md writes without asking the writer.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from mdcluster.core.model import ArrayId, DeviceId
+from mdcluster.core.model import ArrayId
 from mdcluster.md.driver import Identity, MdDriver
 from mdcluster.members.errors import AdoptedError
 from mdcluster.members.ownership import Ownership
@@ -18,6 +19,9 @@ from mdcluster.workers import AccessLateError, Workers
 
 POLL_S: Final = 1.0
 ARRAYS_PER_POLL: Final = 16
+BATCH_MS: Final = 250
+_BATCH_KEY: Final = "ownership poll"
+_Member = tuple[str, Identity]
 
 
 class OwnershipWatch:
@@ -32,12 +36,8 @@ class OwnershipWatch:
         self._deadline_ms = deadline_ms
         self._workers = Workers()  # a late read here must not fail a superblock write
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
-        loop = asyncio.get_running_loop()
-
-        def on_refused(identity: Identity, why: str) -> None:
-            loop.call_soon_threadsafe(self._report, identity, why)
-
-        ownership.on_refused = on_refused
+        self._loop = asyncio.get_running_loop()
+        ownership.on_refused = self._report_soon
 
     async def poll(self) -> None:
         """Check all running arrays in turn, until cancelled."""
@@ -46,25 +46,52 @@ class OwnershipWatch:
             await asyncio.sleep(POLL_S)
             due = due or list(self._driver.arrays())
             batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]
-            await asyncio.gather(*map(self.check, batch))
+            await self._check_batch(deque(one for array in batch for one in self._members(array)))
 
     async def check(self, array: ArrayId) -> None:
         """Read the members that md has open now; an adoption is reported before this returns."""
-        members = self._driver.in_use_by(array).items()
-        await asyncio.gather(*(self._check_member(*member) for member in members))
+        await asyncio.gather(*map(self._check_member, self._members(array)))
 
-    async def _check_member(self, device: DeviceId, identity: Identity) -> None:
-        path = self._registry.path_of(device) or self._registry.former_paths.get(device)
-        if path is None:
-            return
-        try:
+    def _members(self, array: ArrayId) -> Iterator[_Member]:
+        for device, identity in self._driver.in_use_by(array).items():
+            path = self._registry.path_of(device) or self._registry.former_paths.get(device)
+            if path is not None:
+                yield path, identity
+
+    async def _check_batch(self, unread: deque[_Member]) -> None:
+        """One thread reads them all, since a hand-off costs more than a read. If a member holds
+        it up, the rest get a thread each."""
+
+        def read_all() -> None:
+            for member in _drain(unread):
+                self._read(*member)
+
+        if unread:
             with suppress(AccessLateError):
-                check = partial(self._ownership.check, path, identity)
-                await self._workers.run(path, self._deadline_ms, check)
+                await self._workers.run(_BATCH_KEY, BATCH_MS, read_all)
+        await asyncio.gather(*map(self._check_member, _drain(unread)))
+
+    async def _check_member(self, member: _Member) -> None:
+        with suppress(AccessLateError):
+            await self._workers.run(member[0], self._deadline_ms, partial(self._read, *member))
+
+    def _read(self, path: str, identity: Identity) -> None:
+        try:
+            self._ownership.check(path, identity)
         except AdoptedError as error:
-            self._report(identity, str(error))
+            self._report_soon(identity, str(error))
+
+    def _report_soon(self, identity: Identity, why: str) -> None:
+        self._loop.call_soon_threadsafe(self._report, identity, why)
 
     def _report(self, identity: Identity, why: str) -> None:
         for array in self._driver.arrays():
             if identity in self._driver.in_use_by(array).values():
                 self.on_adopted(array, why)
+
+
+def _drain(members: deque[_Member]) -> Iterator[_Member]:
+    """Safe while another thread drains it too."""
+    with suppress(IndexError):
+        while True:
+            yield members.popleft()

@@ -1,0 +1,76 @@
+"""The poll for members that another cluster has adopted."""
+
+import asyncio
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster.members.errors import AdoptedError
+from mdcluster.runtime import ownership
+from mdcluster.runtime.ownership import OwnershipWatch
+
+LIMIT_S = 30
+ARRAYS = [f"r{number}" for number in range(40)]
+
+
+class Disks:
+    """Two members per array, named r0a, r0b, ..."""
+
+    def __init__(self, adopted, hung=None):
+        self.adopted, self.hung = adopted, hung
+        self.release = threading.Event()
+        self.threads = set()
+        self.read = []
+
+    def check(self, path, identity):
+        self.threads.add(threading.current_thread())
+        self.read.append(path)
+        if path == self.hung:
+            self.release.wait()
+        if path == self.adopted:
+            raise AdoptedError(f"{path} is adopted")
+
+
+def watch_of(disks):
+    driver = SimpleNamespace(
+        arrays=lambda: ARRAYS, in_use_by=lambda array: {array + x: array + x for x in "ab"}
+    )
+    watch = OwnershipWatch(disks, driver, SimpleNamespace(path_of=str), 10 * LIMIT_S * 1000)
+    reports = asyncio.Queue()
+    watch.on_adopted = lambda *report: reports.put_nowait(report)
+    return watch, reports
+
+
+async def first_report(disks):
+    watch, reports = watch_of(disks)
+    polling = asyncio.create_task(watch.poll())
+    try:
+        return await asyncio.wait_for(reports.get(), LIMIT_S)
+    finally:
+        polling.cancel()
+        disks.release.set()
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch):
+    monkeypatch.setattr(ownership, "POLL_S", 0.001)
+
+
+async def test_one_thread_reads_every_member_in_turn(monkeypatch):
+    monkeypatch.setattr(ownership, "BATCH_MS", LIMIT_S * 1000)
+    disks = Disks(adopted="r39b")
+    assert await first_report(disks) == ("r39", "r39b is adopted")
+    assert disks.read[:80] == [array + x for array in ARRAYS for x in "ab"]
+    assert len(disks.threads) == 1
+
+
+@pytest.mark.parametrize("adopted", ["r0b", "r15b", "r39a"])
+async def test_a_member_that_hangs_hides_no_other(adopted):
+    assert await first_report(Disks(adopted, hung="r0a")) == (adopted[:-1], f"{adopted} is adopted")
+
+
+async def test_a_check_reports_before_it_returns():
+    watch, reports = watch_of(Disks(adopted="r3b"))
+    await watch.check("r3")
+    assert reports.get_nowait() == ("r3", "r3b is adopted")
