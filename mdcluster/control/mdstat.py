@@ -53,10 +53,16 @@ class MdstatText:
     """Renders the file repeatedly, reusing the text of each array that is the same object."""
 
     def __init__(self) -> None:
-        self._kernel = ""
+        self._kernel = self._whole = ""
+        self._arrays: tuple[MdstatArray, ...] | None = None
         self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # by id: array, device, text
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
+        if (tuple(arrays), kernel) != (self._arrays, self._kernel):
+            self._whole, self._arrays = self._render(arrays, kernel), tuple(arrays)
+        return self._whole
+
+    def _render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
         known = self._texts if kernel == self._kernel else {}
         seconds = dict(re.findall(r"^(\S+) : .*\n(?=(.*))", kernel, re.MULTILINE))
         texts = [known.get(id(array)) or _rendered(array, seconds) for array in arrays]
