@@ -10,6 +10,8 @@ Work = Callable[[], Awaitable[None]]
 
 QUEUE_MAX = 1024
 KEYS_MAX = 16_384
+BURST_MAX = 8
+"""With more keys at work than this, tasks start one at a time."""
 
 
 class QueueFullError(MdclusterError):
@@ -23,6 +25,8 @@ class Queues:
         self._broken = broken
         self._work: dict[Hashable, deque[Work]] = {}
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
+        self._turnstile = asyncio.Lock()
+        self._at_turnstile = 0
 
     def put(self, key: Hashable, work: Work) -> None:
         """Start `work` when what was put under this key before has completed.
@@ -53,6 +57,8 @@ class Queues:
     async def _run(self, key: Hashable) -> None:
         waiting = self._work[key]
         try:
+            if self._at_turnstile or len(self._work) > BURST_MAX:
+                await self._wait_for_turn()
             while waiting:
                 await waiting[0]()
                 waiting.popleft()
@@ -60,6 +66,16 @@ class Queues:
             self._broken(error)
         finally:
             del self._work[key], self._tasks[key]
+
+    async def _wait_for_turn(self) -> None:
+        """A lost lease starts work for every array. In one turn of the event loop that would hold
+        up the heartbeats, and so cost the next lease too."""
+        self._at_turnstile += 1
+        try:
+            async with self._turnstile:
+                await asyncio.sleep(0)
+        finally:
+            self._at_turnstile -= 1
 
     async def close(self) -> None:
         """Cancel what is under way and wait for its end."""
