@@ -15,6 +15,7 @@ from mdcluster.core.model import ArrayState
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.ioctl import MdDevice
+from mdcluster.md.kernel.kthreads import KernelThreads
 from mdcluster.md.kernel.released import released_names
 from mdcluster.md.kernel.sysfs import (
     ArrayDir,
@@ -25,6 +26,7 @@ from mdcluster.md.kernel.sysfs import (
 from mdcluster.md.raid import Geometry, geometry_of
 
 DEV: Final = Path("/dev")
+_THREADS: Final = KernelThreads()
 TRY_S: Final = 0.005
 SAMPLE_GAP_S: Final = 0.1
 """Of two looks that are to show that nothing else fails."""
@@ -114,14 +116,7 @@ class ArrayDevice:
 
     def find_thread(self) -> Path | None:
         """md_register_thread of drivers/md/md.c names it so; kernels since 5.17 show all of it."""
-        wanted = f"{self.dir.name}_raid{self.state.level}"
-        for place in Path("/proc").iterdir():
-            try:
-                if place.name.isdecimal() and (place / "comm").read_text().strip() == wanted:
-                    return place
-            except OSError:
-                continue
-        return None
+        return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
 
     @property
     def mismatched_sectors(self) -> int:

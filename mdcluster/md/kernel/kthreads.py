@@ -1,0 +1,27 @@
+"""Finds md's kernel threads in /proc."""
+
+from pathlib import Path
+
+
+class KernelThreads:
+    """One scan serves all arrays: a restarted daemon looks for the thread of each."""
+
+    def __init__(self, proc: Path = Path("/proc")) -> None:
+        self._proc = proc
+        self._by_name: dict[str, Path] = {}
+
+    def find(self, name: str) -> Path | None:
+        """Its directory. Safe in any thread."""
+        place = self._by_name.get(name)
+        if place is not None and _name_of(place) == name:
+            return place
+        places = [place for place in self._proc.iterdir() if place.name.isdecimal()]
+        self._by_name = found = {_name_of(place): place for place in reversed(places)}
+        return found.get(name)
+
+
+def _name_of(place: Path) -> str:
+    try:
+        return (place / "comm").read_text(errors="replace").strip()
+    except OSError:  # it has ended
+        return ""

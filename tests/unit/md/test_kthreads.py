@@ -1,0 +1,29 @@
+"""Finding md's threads in a made-up /proc."""
+
+import shutil
+
+from mdcluster.md.kernel.kthreads import KernelThreads
+
+
+def spawn(proc, pid, name):
+    (proc / str(pid)).mkdir(exist_ok=True)
+    (proc / str(pid) / "comm").write_bytes(name + b"\n")
+    return proc / str(pid)
+
+
+def test_one_scan_serves_all_arrays(tmp_path, monkeypatch):
+    first, second = spawn(tmp_path, 1, b"md_a_raid1"), spawn(tmp_path, 2, b"md_b_raid1")
+    threads = KernelThreads(tmp_path)
+    assert threads.find("md_a_raid1") == first
+    monkeypatch.setattr(type(tmp_path), "iterdir", lambda _: iter(()))
+    assert threads.find("md_b_raid1") == second
+
+
+def test_a_thread_that_has_ended_or_whose_id_was_reused(tmp_path):
+    threads = KernelThreads(tmp_path)
+    assert threads.find("md_a_raid1") is None
+    assert spawn(tmp_path, 1, b"md_a_raid1") == threads.find("md_a_raid1")
+    spawn(tmp_path, 1, b"not utf-8 \xff")
+    assert spawn(tmp_path, 2, b"md_a_raid1") == threads.find("md_a_raid1")
+    shutil.rmtree(tmp_path / "2")
+    assert threads.find("md_a_raid1") is None
