@@ -29,6 +29,8 @@ SPARE_MAX = 8
 """Threads kept for the next accesses: starting one takes longer than a write of 4 KiB."""
 QUICK_S = 0.02
 """Accesses start SPARE_MAX at a time; one that takes longer than this lets the next one start."""
+BUSY_MAX_S = 2.0
+"""The same while this process is short of CPU time: more threads would starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
@@ -104,7 +106,7 @@ class Workers:
                 await self._until_room(key, deadline_ms)
                 end_s += loop.time() - queued_s  # our own queue is not the device's fault
                 future = self._start(key, turn, call)
-                await asyncio.wait({future}, timeout=min(QUICK_S, deadline_ms / 1000))
+                await _until_slow(future, min(loop.time() + BUSY_MAX_S, end_s))
         finally:
             if future is None:
                 turn.lock.release()
@@ -176,6 +178,16 @@ class Workers:
             self._spare += 1
         else:
             self._jobs.put(None)
+
+
+async def _until_slow(access: "asyncio.Future[T]", end_s: float) -> None:
+    """Return when it is done, or when it waits for its device rather than for this process."""
+    clock_s = asyncio.get_running_loop().time
+    while not access.done() and (began_s := clock_s()) < end_s:
+        cpu_s = time.process_time()
+        await asyncio.wait({access}, timeout=min(QUICK_S, end_s - began_s))
+        if time.process_time() - cpu_s < (clock_s() - began_s) / 2:
+            return
 
 
 async def _acquired(lock: asyncio.Lock, end_s: float) -> bool:

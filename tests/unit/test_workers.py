@@ -3,10 +3,13 @@
 import asyncio
 import gc
 import threading
+import time
+from types import SimpleNamespace
 
 import pytest
 
-from mdcluster.workers import AccessLateError, Workers, told_of_threads
+from mdcluster import workers as module
+from mdcluster.workers import SPARE_MAX, AccessLateError, Workers, told_of_threads
 
 
 async def test_results_and_errors_come_back() -> None:
@@ -98,3 +101,34 @@ async def test_a_thread_that_a_bug_ends_is_told_of() -> None:
         threading.Thread(target=lambda: 1 // 0, daemon=True).start()
         assert isinstance(await asyncio.wait_for(broken, 60), ZeroDivisionError)
     assert threading.excepthook is before
+
+
+async def test_slow_accesses_take_more_threads_only_while_there_is_cpu_time(monkeypatch) -> None:
+    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
+    monkeypatch.setattr(module, "time", clocks)
+    monkeypatch.setattr(module, "BUSY_MAX_S", 60)
+    workers, go, entered = Workers(), threading.Event(), threading.Semaphore(0)
+
+    def access() -> None:
+        entered.release()
+        go.wait()
+
+    runs = asyncio.gather(*(workers.run(str(key), 60_000, access) for key in range(40)))
+    try:
+        await asyncio.sleep(10 * module.QUICK_S)
+        assert workers.outstanding <= SPARE_MAX
+        clocks.process_time = lambda: 0
+        for _ in range(40):
+            assert await asyncio.to_thread(entered.acquire, timeout=30)
+    finally:
+        go.set()
+        await runs
+
+
+async def test_hung_devices_do_not_shut_out_a_healthy_one_in_a_busy_process(monkeypatch) -> None:
+    clocks = SimpleNamespace(monotonic=time.monotonic, process_time=lambda: 1e6 * time.monotonic())
+    monkeypatch.setattr(module, "time", clocks)
+    monkeypatch.setattr(module, "BUSY_MAX_S", 0.05)
+    workers, go = Workers(), threading.Event()
+    hung = [workers.run(str(key), 60_000, go.wait) for key in range(2 * SPARE_MAX)]
+    assert await asyncio.gather(*hung, workers.run("healthy", 60_000, go.set))

@@ -24,7 +24,7 @@ class Disks:
         self.read = []
 
     def check(self, path, identity):
-        self.threads.add(threading.current_thread())
+        self.threads.add(threading.get_ident())
         self.read.append(path)
         if path == self.hung:
             self.release.wait()
