@@ -75,7 +75,7 @@ from mdcluster.runtime import asking, observe
 from mdcluster.runtime.fence_ack import confirm_fencing, dead_nodes
 from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.gate_waits import gate_waits
-from mdcluster.runtime.inquiry import for_reply, merged
+from mdcluster.runtime.inquiry import FORGET_S, for_reply, merged
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.shutdown import Shutdown
 from mdcluster.runtime.snapshots import LocalSnapshots
@@ -89,6 +89,8 @@ LOOK_S: Final = 0.1
 HEALTH_S: Final = 1.0
 HEALTH_SHARE: Final = 0.002
 """The share of an idle daemon's time that its periodic look at the health may take."""
+HEALTH_PAUSE_MAX_S: Final = FORGET_S / 3
+"""However long a look takes: peers would forget this node's problems, and report all as well."""
 STATUSES_AT_ONCE: Final = 32
 """Reading sysfs for hundreds of arrays in one go would delay heartbeats."""
 FOLLOW_UP_S = 20.0
@@ -237,11 +239,12 @@ class Handler:
 
     async def watch_health(self) -> None:
         """Some waits become problems by their age alone, and no event says so."""
+        cost_s = 0.0
         while True:
-            await asyncio.sleep(max(HEALTH_S, self._look_s))
+            await asyncio.sleep(min(HEALTH_S + cost_s / HEALTH_SHARE, HEALTH_PAUSE_MAX_S))
             began_s = time.thread_time()
             self._conditions()
-            await asyncio.sleep((time.thread_time() - began_s) / HEALTH_SHARE)
+            cost_s = time.thread_time() - began_s
 
     def snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
         """For the metrics: the arrays come without waits and local paths."""

@@ -1,6 +1,7 @@
 """Requests of several changes: what is asked of the core, and when it counts as done."""
 
 import asyncio
+import itertools
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -38,7 +39,7 @@ from mdcluster.core.waits import Cause, Wait
 from mdcluster.requests import RequestError, Requests
 from mdcluster.runtime import observe
 from mdcluster.runtime.handler import Handler, Surroundings
-from mdcluster.runtime.inquiry import Inquiry
+from mdcluster.runtime.inquiry import FORGET_S, Inquiry
 from mdcluster.runtime.loop import Runtime
 from mdcluster.runtime.observe import Facts, observed
 from tests.unit.members import kit as disks
@@ -216,9 +217,10 @@ async def test_what_happens_together_is_looked_at_once(monkeypatch: pytest.Monke
     looks: list[NodeView] = []
     looked = asyncio.Event()
 
-    def note(_handler: Handler, view: NodeView) -> tuple[()]:
-        looks.append(view)
-        looked.set()
+    def note(looking: Handler, view: NodeView) -> tuple[()]:
+        if looking is handler:  # those of earlier tests listen until they are collected
+            looks.append(view)
+            looked.set()
         return ()
 
     monkeypatch.setattr(Handler, "_waiting", note)
@@ -228,7 +230,6 @@ async def test_what_happens_together_is_looked_at_once(monkeypatch: pytest.Monke
     assert looks == []
     await looked.wait()
     assert len(looks) == 1
-    del handler  # observers are held weakly
 
 
 async def test_another_change_under_a_used_id_is_not_said_to_be_done() -> None:
@@ -354,3 +355,23 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
     assert await updated_s() == state.updated_s
     views.append(replace(views[0], applied=((state.uuid, Stamp(9, 9)),)))
     assert await updated_s() >= int(time.time()) - 60
+
+
+async def test_peers_hear_of_problems_in_time_however_long_a_look_takes(monkeypatch) -> None:
+    handler, pauses_s, cpu_s = handler_of(Core()), [], itertools.count(step=0.5)
+
+    async def sleep(pause_s: float) -> None:
+        pauses_s.append(pause_s)
+
+    def look() -> None:
+        if sum(pauses_s) > 10 * FORGET_S:
+            raise asyncio.CancelledError
+        looks_s.append(sum(pauses_s))
+
+    looks_s: list[float] = []
+    monkeypatch.setattr(handler, "_conditions", look)
+    monkeypatch.setattr(time, "thread_time", cpu_s.__next__)
+    monkeypatch.setattr(asyncio, "sleep", sleep)
+    with pytest.raises(asyncio.CancelledError):
+        await handler.watch_health()
+    assert max(b - a for a, b in itertools.pairwise(looks_s)) < FORGET_S / 2
