@@ -6,15 +6,16 @@ Each is taken if this process may have it: a trial as an ordinary user goes with
 import ctypes
 import os
 import resource
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 DESCRIPTORS: Final = 65_536
 """32 nodes with 8 links each need over 1024, the usual limit; ZeroMQ aborts where there is none."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
 M_ARENA_MAX: Final = -8  # mallopt(3)
-PRIORITY: Final = 1
-"""The least of those that go before all ordinary programs."""
+PRIORITY: Final = 2
+"""Before all ordinary programs, and before the daemon's own background work."""
 
 
 def take_resources() -> None:
@@ -23,6 +24,20 @@ def take_resources() -> None:
     _limit_arenas()
     _stay_in_memory()
     _go_first()
+
+
+@contextmanager
+def in_background() -> Iterator[None]:
+    """Let the other threads preempt this one. At their priority, a thread that computes makes each
+    of their system calls wait for its time slice. It stays real-time, since it holds the GIL."""
+    before = os.sched_getparam(0)
+    if before.sched_priority > 1:
+        os.sched_setparam(0, os.sched_param(before.sched_priority - 1))
+    try:
+        yield
+    finally:
+        with suppress(PermissionError):
+            os.sched_setparam(0, before)
 
 
 def _allow_descriptors() -> None:
@@ -46,5 +61,6 @@ def _stay_in_memory() -> None:
 def _go_first() -> None:
     """Among programs that compute, its threads would wait for a processor, and in turn for each
     other, until leases have run out and the host is fenced. corosync does the same."""
-    with suppress(PermissionError):
-        os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(PRIORITY))
+    for priority in (1, PRIORITY):  # RLIMIT_RTPRIO may allow only the first
+        with suppress(PermissionError):
+            os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(priority))

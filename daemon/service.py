@@ -63,6 +63,7 @@ from mdcluster.daemon.mdstat import MdstatCopy
 from mdcluster.daemon.node_verbs import NodeVerbs
 from mdcluster.daemon.peers import Peers
 from mdcluster.daemon.reloading import reloadable_part
+from mdcluster.daemon.resources import in_background
 from mdcluster.daemon.revocation import Revocations, rekeyed, revoked_in
 from mdcluster.daemon.sdnotify import SystemdNotifier
 from mdcluster.daemon.sites import report_member_sites
@@ -689,7 +690,7 @@ class Service:
         found = configuration_findings(
             self._settings, place.cluster_file, place.settings_file, place.clusterips
         )
-        for finding in await asyncio.to_thread(lambda: [*found]):
+        for finding in await asyncio.to_thread(in_background()(lambda: [*found])):
             log.warning("%s", finding.text)
 
     async def _tell_systemd(self, runtime: Runtime) -> None:

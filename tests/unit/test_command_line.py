@@ -120,3 +120,13 @@ def test_the_daemon_goes_before_others_and_is_not_swapped_out() -> None:
     may = int(status["CapEff"], 16)
     assert (int(status["VmLck"]) > 0) is bool(may >> 14 & 1)
     assert (int(status["Policy"]) == os.SCHED_RR) is bool(may >> 23 & 1)
+
+
+def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
+    program = (
+        "from mdcluster.daemon.resources import *; take_resources()\n"
+        "show = lambda: print(os.sched_getparam(0).sched_priority)\n"
+        "show(); in_background()(show)(); show()"
+    )
+    shown = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # as far as it may be real-time
