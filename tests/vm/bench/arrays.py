@@ -6,6 +6,7 @@ So many arrays allow no witness. The killed writer is therefore started again, f
 import time
 from collections.abc import Iterator, Sequence
 
+from mdcluster.control.arrays import Health
 from mdcluster.control.verbs import CreateArgs, Verb
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import MEMBERS, BenchCluster, Run
@@ -18,6 +19,8 @@ SETTLE_S = 10
 IDLE_S = 60
 """Each array's superblocks are checked once in this time."""
 LIMIT_S = 1800
+POLL_S = 10
+"""A status takes a guest half a second; frequent ones would leave no CPU for the takeover."""
 LOOK = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
 """Hundredths of a second on a processor, threads, seconds."""
 
@@ -75,11 +78,14 @@ def _fail_over(made: BenchCluster) -> dict[str, float]:
     term, began_s = made.status(survivor).term, time.monotonic()
     made.kill(writer)
     made.start(writer)
-    made.writer(limit_s=LIMIT_S)
-    for number in range(COUNTS[-1]):
-        made.until_running(f"r{number}", *made.daemons, limit_s=LIMIT_S)
-        made.until_in_sync(f"r{number}", LIMIT_S)
+    made.until(lambda: _has_settled(made), "all arrays are healthy on both nodes", LIMIT_S)
     return {"elections": made.status(survivor).term - term, "settled_s": time.monotonic() - began_s}
+
+
+def _has_settled(made: BenchCluster) -> bool:
+    time.sleep(POLL_S)
+    seen = (made.status(name) for name in made.daemons)
+    return all(status.writer and status.health is Health.HEALTHY for status in seen)
 
 
 def table(rounds: Sequence[Round]) -> list[Figure]:
