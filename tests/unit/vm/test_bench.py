@@ -91,7 +91,9 @@ def test_tables_hold_what_was_measured_against_the_aims() -> None:
     assert [figure.value for figure in machine.table([loops])] == [10.0, 5.0, 2.0]
     cost = {"rss_mib": 46.0} | dict.fromkeys(("writer_percent", "writer_bytes_s"), 1.0)
     cost |= dict.fromkeys(("follower_percent", "follower_bytes_s"), 2.0)
-    assert idle.table([cost])[0].verdict == "MISSED"
+    cost |= {f"{idle.BASELINE}/{who}_percent": 4.0 for who in ("writer", "follower")}
+    judged = [(line.value, line.verdict == "MISSED") for line in idle.table([cost]) if line.verdict]
+    assert judged == [(46.0, True), (0.25, False), (0.5, True)]
 
 
 def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:
@@ -105,7 +107,7 @@ def verdicts(figures: list[Figure]) -> dict[str, tuple[float, str]]:
         ("resync_mib_s", "plain md", 92.0, "met"),
         ("resync_mib_s", "md-cluster", 92.0, "MISSED"),
         ("at40_longest_ms", "md-cluster", 9.0, "met"),
-        ("faulty_ms", "md-cluster", 60.0, "MISSED"),
+        ("faulty_ms", "md-cluster", 70.0, "MISSED"),
     ],
 )
 def test_ratios_to_a_peer_have_aims(key, peer, ours, verdict):

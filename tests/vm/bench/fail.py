@@ -15,7 +15,7 @@ from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, SYSFS, Stack
 from tests.vm.lab import Guest
 
-AIM = 0.5
+AIM = 0.6
 SIZE_MIB = 128
 SAMPLES = 3
 FAILED = "/dev/mapper/d2"

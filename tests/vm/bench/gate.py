@@ -44,7 +44,7 @@ def _turn(made: BenchCluster, side: str) -> dict[str, float]:
     made.make(SIZE_MIB, clean=True, chunk_sectors=BITMAP_CHUNK_SECTORS)
     assert gates.is_gated(guest, MEMBERS) == (side == WITH), gates.md_devices(guest)
     jobs = " ".join(f"--name=job {options} --stonewall" for options in JOBS.values())
-    results = run_fio(guest, f"--ramp_time=1 --runtime=4 {jobs}")
+    results = run_fio(guest, f"--ramp_time=1 --runtime=20 {jobs}")
     made.release()
     return {f"{side}/{job}": one["iops"] for job, one in zip(JOBS, results, strict=True)}
 

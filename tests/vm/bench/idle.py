@@ -1,17 +1,21 @@
-"""What an idle daemon costs in a guest: memory, processor, traffic. One array that nobody uses."""
+"""What an idle daemon with one array costs in a guest, in turn with the last release's."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
+from tests import released
 from tests.bench.figures import Figure
 from tests.vm.bench.cluster import BenchCluster, Run, cluster
-from tests.vm.bench.rounds import Round, numbers, typical
+from tests.vm.bench.rounds import Round, numbers, ratios, typical
 from tests.vm.lab import Guest
 
 NODES = 3
 SIZE_MIB = 12
 RSS_AIM_MIB = 45.0
-IDLE_S = 6.0
+CPU_AIM = 1 / 3
+BASELINE = "227e223"
+SETTLE_S = 10.0
+IDLE_S = 20.0
 LOOK = (
     "cat /proc/{pid}/task/*/schedstat | awk '{{s += $1}} END {{print s}}'; "
     "awk '/^VmRSS/ {{print $2}}' /proc/{pid}/status; "
@@ -22,14 +26,38 @@ LOOK = (
 
 def measure(run: Run) -> Iterator[Round]:
     with cluster(run, NODES, SIZE_MIB) as made:
-        made.make(SIZE_MIB, clean=True)
+        old = {
+            guest.name: released.install(guest.machine.folder / "baseline", BASELINE)
+            for guest in made.lab.guests
+        }
+        pythons = {"": dict.fromkeys(old, ("python",)), f"{BASELINE}/": old}
+        order = list(pythons)
         while True:
-            yield _once(made)
+            found = {}
+            for side in order:
+                _start_anew(made, pythons[side])
+                made.make(SIZE_MIB, clean=True)
+                found |= {side + key: value for key, value in _once(made).items()}
+                made.release()
+            yield found
+            order.reverse()
+
+
+def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> None:
+    """Without the journals, which the older release cannot read."""
+    made.close_clients()
+    made.lab.each(lambda guest: made.stop(guest.name))
+    made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))
+    made.forget()
+    for name, python in pythons.items():
+        made.command = (*python, "-m", "mdcluster.daemon.main")
+        made.start(name)
 
 
 def _once(made: BenchCluster) -> Round:
     writer = made.writer()
     made.close_clients()
+    time.sleep(SETTLE_S)
     before = made.lab.each(lambda guest: _look(made, guest))
     time.sleep(IDLE_S)
     after = made.lab.each(lambda guest: _look(made, guest))
@@ -53,8 +81,10 @@ def table(rounds: Sequence[Round]) -> list[Figure]:
     figures = [typical(part, "RSS, worst", numbers(rounds, "rss_mib"), "MiB", RSS_AIM_MIB)]
     for who in ("writer", "follower"):
         percent, sent = numbers(rounds, f"{who}_percent"), numbers(rounds, f"{who}_bytes_s")
+        against = ratios(rounds, f"{who}_percent", of=f"{BASELINE}/{who}_percent")
         figures += [
             typical(part, f"CPU of the {who}", percent, "%", note=over),
+            typical(part, f"the same against {BASELINE}", against, "ratio", CPU_AIM),
             typical(part, f"sent by the {who}", sent, "B/s", note="Ethernet, all frames"),
         ]
     return figures

@@ -15,7 +15,7 @@ from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, PLAIN, Mdcluster, Stack
 from tests.vm.cluster.harness import LIMIT_S
 
-SIZE_MIB = 6144
+SIZE_MIB = 10240
 AIMS = {PLAIN: 0.9, CLUSTERED: 1.2}
 STAMP = r"\[ *(\d+\.\d+)\] "
 

@@ -15,7 +15,7 @@ ARRAY_MIB = 100 << 10
 SPAN_MIB = 4 << 10
 DEPTHS = (1, 8)
 IOPS_AIM = 0.95
-STALL_MIB = {10: 256, 40: 768}
+STALL_MIB = {10: 384, 40: 1536}
 """By resync speed in MB/s: an array size whose resync outlasts fio."""
 STALL_AIM = 0.1
 FIO = (
@@ -56,7 +56,7 @@ def measure_stall(stack: Stack) -> dict[str, float]:
         stack.create(size_mib, clean=False, speed_kib=speed * 10**6 // 1024)
         stack.wait_running()
         began_s, began_mb = _read_mb(first)
-        (job,) = run_fio(follower, "--runtime=7 --name=stall")
+        (job,) = run_fio(follower, "--runtime=20 --name=stall")
         ended_s, ended_mb = _read_mb(first)
         stack.destroy()
         found |= {
