@@ -7,7 +7,7 @@ from functools import partial
 
 from mdcluster.config.address import Address
 from mdcluster.config.settings import Settings
-from mdcluster.core.effects import Fence
+from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.events import Event, FenceStarted, Preempted
 from mdcluster.core.model import Claim
 from mdcluster.core.node import Node
@@ -125,6 +125,7 @@ async def start_fencing(
             observer,
             host_up=lambda name: host_answers(addresses(name)),
             abort=settings.fence.preempt_abort,
+            rebooted=lambda life: node.membership.request_for(life).succeeded_ms != NEVER,
         )
         # Arrays that run already get no prepare round.
         if driver.in_use:

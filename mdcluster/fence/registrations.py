@@ -195,9 +195,19 @@ class Registrations:
     def can_abort(self, path: str) -> bool:
         return self._lun(path).can_abort
 
-    async def preempt(self, path: str, victim: Life, *, abort: bool = True) -> bool:
+    async def preempt(
+        self,
+        path: str,
+        victim: Life,
+        *,
+        abort: bool = True,
+        rebooted: Callable[[Life], bool] = lambda _: False,
+    ) -> bool:
         """Afterwards the victim has no access. False: it had no key, so nothing was aborted."""
         await self.reserve(path)
+        # Asked last: its next boot has the same key, and could not register a second time.
+        if rebooted(victim):
+            raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
         preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
         removed = await self._run(path, preempt)

@@ -42,7 +42,8 @@ async def _assume_up(_name: str) -> bool:
 
 class ReservationFence:
     """find: the path of a member on this host. host_up: whether a node's kernel answers.
-    abort: whether to abort the node's commands, or to wait for them; None: by the device."""
+    abort: whether to abort the node's commands, or to wait for them; None: by the device.
+    rebooted: whether the node's next boot has been seen by now."""
 
     name = "reservation"
 
@@ -56,7 +57,10 @@ class ReservationFence:
         clock_ms: Callable[[], int] = boottime_ms,
         host_up: Callable[[str], Awaitable[bool]] = _assume_up,
         abort: bool | None = None,
+        *,
+        rebooted: Callable[[Life], bool] = lambda _: False,
     ) -> None:
+        self._rebooted = rebooted
         self.abort = abort
         self._host_up = host_up
         self._registrations = registrations
@@ -88,7 +92,7 @@ class ReservationFence:
             self._observer.started(ask, "its reservation keys are being preempted")
         checked = await asyncio.gather(*map(self._check, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
-        # The checks may have taken long enough for the host to reboot, and to use the same key.
+        # The checks may have taken long enough for the lease to end, or for a node to come up.
         if obstacle := self._targets(ask.life).obstacle:
             return Waits(obstacle)
         for device in () if results else targets.optional:
@@ -152,7 +156,9 @@ class ReservationFence:
         try:
             path = await self._find(device)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
-            removed = await self._registrations.preempt(path, ask.life, abort=abort)
+            removed = await self._registrations.preempt(
+                path, ask.life, abort=abort, rebooted=self._rebooted
+            )
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
         if removed:

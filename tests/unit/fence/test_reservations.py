@@ -234,6 +234,34 @@ async def test_a_reboot_does_not_restart_the_wait_unless_the_keys_were_lost(san,
     assert san.registered() == ["ab", "ab"]
 
 
+@pytest.mark.parametrize("deferred", [False, True])
+@pytest.mark.parametrize("lookups", [1, 2])
+async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferred, lookups):
+    """The host returns while the member is looked for: for its check, or for the preemption."""
+    found, returned = [], []
+
+    async def find(device):
+        found.append(device)
+        if len(found) == lookups:
+            await san.daemon("b", boot="2").register(device)
+            returned.append(SILENT.life)
+        return device
+
+    targets = Targets(deferred=(san.d2,)) if deferred else Targets((san.d2,))
+    fence = ReservationFence(
+        san.daemon("a"),
+        lambda _: targets,
+        find,
+        Timing(),
+        Observer(),
+        rebooted=lambda life: life in returned,
+    )
+    said = await fence.fence(replace(SILENT, deferred=deferred))
+    assert san.registered() == ["ab", "ab"]
+    assert isinstance(said, Waits)
+    assert (said.locked_out, said.unreachable) == ((), ())
+
+
 async def test_two_nodes_cannot_share_an_initiator(san):
     with pytest.raises(ReservationError, match="its own initiator"):
         await san.daemon("c", initiator="b").register(san.d1)
