@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.bench.figures import Figure
-from tests.vm.bench.cluster import PROGRAM_S
 from tests.vm.bench.rounds import Round
 from tests.vm.bench.sides import Sides
 from tests.vm.bench.stacks import CLUSTERED, DEVICE, DISKS, PLAIN, Stack
@@ -18,6 +17,8 @@ IOPS_AIM = 0.95
 STALL_MIB = {10: 384, 40: 1536}
 """By resync speed in MB/s: an array size whose resync outlasts fio."""
 STALL_AIM = 0.1
+FIO_LIMIT_S = 180.0
+"""For one command, which may run several jobs of 20 s in a row."""
 FIO = (
     f"fio --output-format=json --filename={DEVICE} --allow_file_create=0 --rw=randwrite --bs=4k "
     "--direct=1 --ioengine=libaio --time_based --norandommap --thread --disk_util=0 "
@@ -26,7 +27,7 @@ FIO = (
 
 
 def run_fio(guest: Guest, options: str) -> list[dict[str, Any]]:
-    report = json.loads(guest.run(f"{FIO} {options}", timeout_s=PROGRAM_S).out)
+    report = json.loads(guest.run(f"{FIO} {options}", timeout_s=FIO_LIMIT_S).out)
     return [job["write"] for job in report["jobs"]]
 
 
