@@ -18,6 +18,8 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 * ``delay-fail``: while it is there, a committed failure of a member waits before md applies it.
 * ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
 * ``short-scan``: while it is there, a scan reads only the first two devices named to it.
+* ``batches``: if there at the start, data is not watched, so small requests go in AIO batches.
+* ``die-in-batch``: if there, it kills itself when a batch of writes has its first result.
 * ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
 * ``../../medium/bad-NAME-SECTOR``: no node can read these 4 KiB until one writes them.
 * ``../../medium/full-NAME``: writes beyond the sector that the file names get ENOSPC.
@@ -39,6 +41,7 @@ from mdcluster.core.local.responder import Responder
 from mdcluster.core.model import ArrayId, DeviceId, SyncKind
 from mdcluster.daemon import main, service
 from mdcluster.gate import Gate, GateShutError, boottime_ms
+from mdcluster.md import aio
 from mdcluster.md import open as opening
 from mdcluster.md.driver import ArrayBusyError, DriverError, HungError
 from mdcluster.md.embedded.driver import EmbeddedDriver
@@ -165,7 +168,8 @@ class WatchedDriver(EmbeddedDriver):
     def __init__(self, nbd_dir: Path, gate_check: Callable[[], None], **settings: Any) -> None:
         gate = getattr(gate_check, "__self__")  # noqa: B009 - the bound method of a gate
         assert isinstance(gate, WatchedGate)
-        super().__init__(nbd_dir, gate.check_copy, faults=WatchedFaults(), **settings)
+        faults = None if (RECORDER.directory / "batches").exists() else WatchedFaults()
+        super().__init__(nbd_dir, gate.check_copy, faults=faults, **settings)
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         if (RECORDER.directory / "refuse-sync").exists():
@@ -212,6 +216,16 @@ def abandon_unless_missed(responder, sender, message):
         _ON_ABANDON(responder, sender, message)
 
 
+def run_or_die(context, transfers):
+    trigger = RECORDER.directory / "die-in-batch"
+    for results in _RUN(context, transfers):
+        if sum(transfer.writes for transfer in transfers) > 1 and trigger.exists():
+            trigger.unlink(missing_ok=True)
+            os.kill(os.getpid(), signal.SIGKILL)
+        yield results
+
+
+_RUN = aio.Context.run
 _MESSAGE = Runtime.message
 _ON_ABANDON = Responder.on_abandon
 
@@ -230,6 +244,7 @@ if __name__ == "__main__":
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut
+    aio.Context.run = run_or_die
     Responder.on_abandon = abandon_unless_missed
     setattr(registry, "candidates", scanned)  # noqa: B010
     RECORDER.note("start", at_s=time.time())

@@ -199,6 +199,39 @@ def test_a_follower_is_killed(tmp_path: Path) -> None:
         assert 0 < done.covered(images[1].name) <= size // 4
 
 
+@pytest.mark.parametrize("is_writer", [True, False], ids=["writer", "follower"])
+def test_a_node_is_killed_in_a_batch_of_writes(tmp_path, is_writer):
+    with ProofCluster(tmp_path, settings=FAST) as cluster:
+        for name in NAMES:
+            (cluster.proof(name).faults / "batches").touch()
+        images, size = started(cluster)
+        victim = one_of(cluster, is_writer)
+        others = [name for name in NAMES if name != victim.name]
+        since = marks(map(cluster.proof, others))
+        blocks = spread(240, size * 512 // BLOCK_BYTES, len(NAMES))
+        with Workload(cluster.sockets("r"), blocks, writers=16, pause_s=0) as load:
+            load.progress(NAMES, writes=100)
+            trigger = victim.faults / "die-in-batch"
+            trigger.touch()
+            cluster.until(lambda: not trigger.exists(), "a batch of writes is submitted")
+            victim.kill()
+            cluster.until_running("r", others)
+            load.progress(others, writes=100)
+        # The victim stays away: its clients would overwrite the blocks that may differ.
+        assert load.tally.in_doubt > 1
+        cluster.until(lambda: repair_began(cluster, since), "its dirty chunks are copied")
+        cluster.until_in_sync("r")
+        verify_everywhere(cluster.sockets("r", others), blocks)
+        cluster.stop_array("r")
+        assert_identical(images)
+        assert_holds(images[0], blocks)
+
+
+def repair_began(cluster, since):
+    traces = (cluster.proof(name).trace()[start:] for name, start in since.items())
+    return any(line.get("kind") == "bitmap" for trace in traces for line in trace)
+
+
 def broken_on(daemon: ProofDaemon, image: Path) -> None:
     """From now on this node gets an error from every access to the member."""
     (daemon.faults / f"eio-{image.name}").touch()
