@@ -1,0 +1,68 @@
+"""The daemon's reservation fence on a real core and a model of a LUN."""
+
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from mdcluster.config.settings import parse_settings
+from mdcluster.core.events import Fenced
+from mdcluster.daemon import fencing
+from mdcluster.fence.registrations import Registrations
+from tests.scenarios.runner import Runner
+from tests.unit.fence.test_reservations import FakeLun, San
+
+
+@pytest.mark.parametrize(("reboots", "keys"), [(False, ["a", "a"]), (True, ["ab", "ab"])])
+async def test_a_host_that_reboots_during_an_attempt_keeps_its_keys(
+    tmp_path, monkeypatch, reboots, keys
+):
+    san, cluster = San(tmp_path), Runner(Path())
+
+    def start(*names):
+        cluster.do_start(*names)
+        for name in names:
+            cluster.hosts[name].core.registers = True
+        cluster.do_advance("3000")
+
+    cluster.do_nodes("a", "b", "c", "md=kernel")
+    start("a", "b", "c")
+    cluster.do_array("r0", "d1", "d2", "clean")
+    writer, old_boot = cluster.hosts["a"].core, cluster.hosts["b"].life
+
+    async def register(life):
+        for path in san.disks:
+            await san.daemon(life.node, life.boot_id, initiator="b").register(path)
+
+    await register(old_boot)
+    cluster.do_power_off("b")
+    cluster.do_until("saw", "Fence", "b")
+    lookups = []
+
+    async def find(device):
+        lookups.append(device)
+        if reboots and len(lookups) == 1:
+            start("b")
+            await register(cluster.hosts["b"].life)
+        return str(tmp_path / device)
+
+    def lun(path):
+        return FakeLun(san.disks[path], "a", path)
+
+    monkeypatch.setattr(fencing, "Registrations", partial(Registrations, lun=lun))
+    settings = parse_settings(
+        f"[paths]\nrun_dir = '{tmp_path}/run'\n[driver]\nkind = 'kernel'\n"
+        f"[fence]\nreservations = ['{tmp_path}/d?']\norder = ['reservation']\n"
+    )
+    driver, registry = SimpleNamespace(in_use={}), SimpleNamespace(find=find)
+    async with AsyncExitStack() as owned:
+        chain, _ = await fencing.start_fencing(
+            owned, settings, writer, driver, registry, lambda _: None
+        )
+        said = await chain.fence(replace(writer.membership.request_for(old_boot), delay_ms=0))
+    assert lookups, said
+    assert san.registered() == keys
+    assert isinstance(said, Fenced) != reboots
