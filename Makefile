@@ -45,7 +45,7 @@ unit: $(READY) ## pure functions, codecs, formats, drivers
 	$(BIN)/pytest -q $(SPREAD) tests/unit
 
 scenarios: $(READY) ## several cores, step by step (REWRITE=1 rewrites what they print)
-	$(BIN)/pytest -q tests/scenarios $(if $(REWRITE),--rewrite)
+	$(BIN)/pytest -q $(SPREAD) tests/scenarios $(if $(REWRITE),--rewrite)
 
 planted: $(READY) ## bugs put into the core on purpose: the simulator must catch each
 	$(BIN)/pytest -q $(SPREAD) tests/sim
