@@ -8,8 +8,13 @@ import pytest
 
 COMMIT = "bb6213a"
 VERSION = "0.2.0.dev0"
-RELEASES = {COMMIT: (VERSION, 2), "589c7a5": ("0.3.0", 3), "227e223": ("0.4.0", 4)}
-"""By commit: the version and the feature level."""
+RELEASES = {
+    COMMIT: (VERSION, 2),
+    "589c7a5": ("0.3.0", 3),
+    "227e223": ("0.4.0", 4),
+    "fc30869": ("0.4.0", 5),  # the changelog's 0.5.0
+}
+"""By commit: the version that it reports, and the feature level."""
 ROOT = Path(__file__).parents[1]
 
 

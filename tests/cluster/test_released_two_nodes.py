@@ -27,7 +27,7 @@ pytestmark = pytest.mark.cluster
 FIXTURES = Path(__file__).parents[1] / "fixtures"
 
 
-@pytest.fixture(params=["227e223"])
+@pytest.fixture(params=["227e223", "fc30869"])
 def recorded(request, tmp_path):
     archive = FIXTURES / request.param / "two-nodes.tar.xz"
     subprocess.run(["tar", "-xof", archive, "-C", tmp_path], check=True)
@@ -73,10 +73,10 @@ def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkey
 
 
 def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
-    term, entries = journal(recorded / "marks/b")
+    (term_a, _), (term_b, entries) = (journal(recorded / "marks" / name) for name in "ab")
     cluster = entries[CLUSTER_KEY]
     a, b = (cluster.state.named(name).node for name in "ab")
-    for image, terms in (("m0", [term]), ("m1", [term, term + 1])):
+    for image, terms in (("m0", [term_a + 1]), ("m1", [term_a + 1, term_b + 1])):
         member = read_member(str(recorded / "marks/images" / image))
         assert not member.all_problems
         marks = [record for ring in member.rings for record in ring.records_of("cluster")]

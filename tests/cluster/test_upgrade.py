@@ -60,7 +60,7 @@ class MixedCluster(ProofCluster):
             assert "payload" not in daemon.text, "a message could not be decoded"
 
 
-@pytest.mark.parametrize("commit", ["bb6213a", "227e223"])
+@pytest.mark.parametrize("commit", ["bb6213a", "227e223", "fc30869"])
 def test_rolling_upgrade(tmp_path, commit):
     version, level = released.RELEASES[commit]
     old = released.install(tmp_path / "old", commit)

@@ -27,7 +27,7 @@ from tests.cluster.images import data_area
 from tests.unit.members import kit
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-LEVELS = {"bb6213a": 2, "0.3.0": 3, "0.4.0": 4, "227e223": 4, "level-5": 5}
+LEVELS = {"bb6213a": 2, "0.3.0": 3, "0.4.0": 4, "227e223": 4, "level-5": 5, "fc30869": 5}
 
 
 def unpack(release, folder):

@@ -26,6 +26,7 @@ FIXTURES = Path(__file__).parents[1] / "fixtures"
 OVERLOADED = {
     "bb6213a": ("mdcluster.core.tracks:Track(",),
     "227e223": ("mdcluster.md.member_io:MemberIo(",),
+    "fc30869": (),
 }
 """The releases disagree on the order of these arguments, so no one signature fits both. The tests
 below make the calls of both."""
@@ -103,7 +104,7 @@ def test_member_io_of_either_release_reads_and_writes(tmp_path, with_pool, by_po
             pool.submit(print)
 
 
-@pytest.mark.parametrize("release", OVERLOADED)
+@pytest.mark.parametrize("release", ["bb6213a", "227e223"])
 def test_track_of_either_release_gets_each_argument_in_its_field(release):
     (line,) = (line for line in interface(release) if "tracks:Track(" in line)
     names = line.partition("(")[2].strip(")").replace("=", "").split(", ")

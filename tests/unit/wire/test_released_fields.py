@@ -1,0 +1,75 @@
+"""Every field of a release's messages and records is read, and written, as that release did."""
+
+import dataclasses
+import json
+import lzma
+import pkgutil
+from pathlib import Path
+from typing import get_args, get_type_hints
+
+import pytest
+
+from mdcluster.wire.codec import Codec
+from tests.fixtures.record_fields import ROOTS, by_name
+
+LEVEL = 5
+FIXTURE = Path(__file__).parents[2] / "fixtures/fc30869/fields.jsonl.xz"
+
+
+def recorded(name):
+    lines = map(json.loads, lzma.decompress(FIXTURE.read_bytes()).splitlines())
+    return [(bytes.fromhex(x["bytes"]), x["value"]) for x in lines if x["codec"] == name]
+
+
+def assert_same(value, expected):
+    """Classes and fields are looked up by their released names."""
+    if isinstance(expected, dict):
+        assert type(value) is pkgutil.resolve_name(expected["class"])
+        for name, item in expected["fields"].items():
+            assert_same(getattr(value, name), item)
+    elif isinstance(expected, list):
+        for item, expected_item in zip(value, expected, strict=True):
+            assert_same(item, expected_item)
+    else:
+        assert by_name(value) == expected
+
+
+@pytest.mark.parametrize("name", ROOTS)
+def test_recorded_bytes_give_the_recorded_values_and_back(name):
+    newest, released = Codec(ROOTS[name]), Codec(ROOTS[name], level=LEVEL)
+    assert recorded(name)
+    for data, expected in recorded(name):
+        value = newest.decode(data)
+        assert_same(value, expected)
+        assert released.encode(value) == data
+
+
+def fields_in_use(value):
+    if isinstance(value, tuple):
+        for item in value:
+            yield from fields_in_use(item)
+    elif dataclasses.is_dataclass(value):
+        yield type(value), ""
+        for field in dataclasses.fields(value):
+            if (item := getattr(value, field.name)) != field.default:
+                yield type(value), field.name
+                yield from fields_in_use(item)
+
+
+def fields_of(hint):
+    for part in get_args(hint):
+        yield from fields_of(part)
+    if dataclasses.is_dataclass(hint) and getattr(hint, "SINCE", 0) <= LEVEL:
+        yield hint, ""
+        hints = get_type_hints(hint)
+        for field in dataclasses.fields(hint):
+            if field.metadata.get("since", 0) <= LEVEL:
+                yield hint, field.name
+                yield from fields_of(hints[field.name])
+
+
+@pytest.mark.parametrize("name", ROOTS)
+def test_the_fixture_uses_every_field_of_its_level(name):
+    codec = Codec(ROOTS[name])
+    used = fields_in_use(tuple(codec.decode(data) for data, _ in recorded(name)))
+    assert set(used) == {field for root in ROOTS[name] for field in fields_of(root)}
