@@ -564,7 +564,9 @@ class Keeper:
         self._found_all(state)
         others = self._others(state)
         if left := self.leftovers.get(state.uuid):
-            for life in sorted(left.others - others):
+            # The writer may await its own answer, which it gives only while it runs the array.
+            stopped_here = {self._env.me} - set(state.running)
+            for life in sorted((left.others - others) | stopped_here):
                 left.gone(life)
         pass_ = self.passes.get(state.uuid)
         if pass_ is None:

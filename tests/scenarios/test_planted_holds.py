@@ -1,0 +1,16 @@
+"""A planted bug in the release of suspended ranges."""
+
+from pathlib import Path
+
+import pytest
+
+from mdcluster.core.leader.announcer import Announcer
+from tests.scenarios.runner import Runner
+from tests.scenarios.script import ScenarioError
+
+
+def test_a_writer_that_awaits_itself_after_its_stop_is_caught(monkeypatch):
+    gone = Announcer.gone
+    monkeypatch.setattr(Announcer, "gone", lambda a, life: life != a._env.me and gone(a, life))
+    with pytest.raises(ScenarioError, match="expect not holds r0 c"):
+        Runner(Path(__file__).with_name("serial-holds-writer-stops.txt")).run()
