@@ -4,8 +4,8 @@
     python -m tests.sim.run --replay SEED [--everything]
 
 Prints seeds, simulated hours, speed against real time and the load that was on; a run whose
-load was too low is void. A sample of the seeds is run a second time, in another process with
-another hash seed, and the trace hashes are compared.
+load was too low is void. A sample of the seeds is run twice more, in processes with
+different hash seeds, and their traces are compared.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterable
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from tests.sim import gate_worlds, hiccups, site_worlds, witness_worlds
 from tests.sim.cores import node_core
 from tests.sim.load import LOAD_MIN
 from tests.sim.swarm import run_seed
+from tests.sim.trace import Trace
 from tests.sim.witness_worlds import SHARE, witness_mix
 from tests.sim.words import Words
 
@@ -41,7 +42,6 @@ class Result:
 
     seed: int
     violation: str
-    trace: int
     simulated_us: int
     load: Counter[str] = field(default_factory=Counter)
 
@@ -61,7 +61,7 @@ def one(seed: int) -> Result:
     try:
         world, violation = run_seed(seed, node_core, mix_of(seed))
     except Exception as error:  # noqa: BLE001 - name the seed; its replay shows the traceback
-        return Result(seed, f"the simulator raised {error!r}", 0, 0)
+        return Result(seed, f"the simulator raised {error!r}", 0)
     load = Counter(world.load)
     load["witness worlds"] = int(seed % SHARE == 0)
     load["events"] = world.events
@@ -71,7 +71,7 @@ def one(seed: int) -> Result:
     load["commits"] = len(world.check.seen)
     load["voter sets"] = len(world.check.cluster_history)
     load["members failed"] = load["seen_member_failed"]
-    return Result(seed, violation, world.trace, world.now_us, load)
+    return Result(seed, violation, world.now_us, load)
 
 
 def chunk(seeds: list[int]) -> list[Result]:
@@ -90,12 +90,23 @@ def run_all(seeds: list[int], jobs: int) -> Iterable[Result]:
             yield from results
 
 
-def traces_again(seeds: list[int]) -> list[int]:
-    """The trace hashes of these seeds in a process with another hash seed."""
+def trace_of(seed: int, words: Words | None = None) -> str:
+    trace = Trace()
+    run_seed(seed, trace.core, mix_of(seed), words=words)
+    return trace.digest
+
+
+def unrepeatable(seeds: list[int]) -> list[int]:
+    """The seeds whose traces differ between two processes with different hash seeds."""
     command = [sys.executable, "-m", "tests.sim.run", "--traces", ",".join(map(str, seeds))]
-    env = {**os.environ, "PYTHONHASHSEED": "4711"}
-    done = subprocess.run(command, env=env, capture_output=True, text=True, check=True)
-    return [int(line) for line in done.stdout.split()]
+
+    def traces(hash_seed: str) -> list[str]:
+        env = {**os.environ, "PYTHONHASHSEED": hash_seed}
+        return subprocess.check_output(command, env=env, text=True).split()
+
+    with ThreadPoolExecutor() as pool:
+        first, second = pool.map(traces, ("1", "4711"))
+    return [seed for seed, a, b in zip(seeds, first, second, strict=True) if a != b]
 
 
 def too_low(load: Counter[str], seeds: int) -> list[str]:
@@ -142,11 +153,11 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--sites", action="store_true", help="only worlds with two sites")
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
-    parser.add_argument("--traces", help=argparse.SUPPRESS)
+    parser.add_argument("--traces", metavar="SEED,...", help="print the trace hash of each")
     args = parser.parse_args(argv)
     if args.traces:
         for text in args.traces.split(","):
-            print(one(int(text)).trace)
+            print(trace_of(int(text)))
         return 0
     if args.replay is not None:
         return replay(args.replay, everything=args.everything)
@@ -160,8 +171,8 @@ def main(argv: list[str] | None = None) -> int:
 
 def replay(seed: int, *, everything: bool) -> int:
     words = Words(sys.stdout, everything=everything)
-    world, violation = run_seed(seed, node_core, mix_of(seed), words=words)
-    print(f"seed {seed}: {violation or 'no violation'}; trace {world.trace:016x}")
+    _, violation = run_seed(seed, node_core, mix_of(seed), words=words)
+    print(f"seed {seed}: {violation or 'no violation'}")
     return 1 if violation else 0
 
 
@@ -178,9 +189,8 @@ def many(seeds: list[int], jobs: int) -> int:
         if len(results) % PROGRESS_SEEDS == 0:
             print(f"{len(results)} of {len(seeds)} seeds done", flush=True)
     report(results, time.monotonic() - began_s)
-    sample = results[:: max(1, len(results) // SAMPLE)][:SAMPLE]
-    again = traces_again([result.seed for result in sample])
-    forks = [r.seed for r, trace in zip(sample, again, strict=True) if r.trace != trace]
+    sample = seeds[:: max(1, len(seeds) // SAMPLE)][:SAMPLE]
+    forks = unrepeatable(sample)
     if forks:
         print(f"NOT DETERMINISTIC: seeds {forks} ran differently the second time")
     bad = sum(1 for result in results if result.violation)

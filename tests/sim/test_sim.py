@@ -6,11 +6,14 @@ import os
 
 import pytest
 
+from mdcluster.core.model import Stamp
 from mdcluster.core.rules.policy import POLICIES
+from mdcluster.runtime.loop import CODEC
+from mdcluster.wire.codec import Codec
 from tests.sim.cores import node_core
 from tests.sim.load import COMMANDS
 from tests.sim.planted import PLANTED, planted
-from tests.sim.run import one, traces_again
+from tests.sim.run import trace_of, unrepeatable
 from tests.sim.swarm import run_seed
 from tests.sim.words import Words
 
@@ -41,17 +44,28 @@ def test_every_command_has_a_floor():
 
 def test_runs_repeat_in_another_process() -> None:
     """Nothing depends on the hash seed, the clock or the order of sets."""
-    seeds = [3, 5, 8, 13]
-    assert traces_again(seeds) == [one(seed).trace for seed in seeds]
+    assert unrepeatable([3, 5, 8, 13]) == []
+
+
+def test_the_trace_shows_a_changed_value(monkeypatch):
+    before = trace_of(3)
+    monkeypatch.setattr(Stamp, "next", lambda s, t: Stamp(t, s.seq + 4 if t == s.term else 2))
+    assert trace_of(3) != before
+
+
+def test_the_trace_shows_changed_bytes_of_a_message(monkeypatch):
+    before = trace_of(3)
+    monkeypatch.setattr(CODEC, "encode", lambda message: Codec.encode(CODEC, message) + b"!")
+    assert trace_of(3) != before
 
 
 def test_replay_tells_the_run_in_words(tmp_path: object) -> None:
     """One line per event with time and host; telling changes nothing."""
     path = os.path.join(str(tmp_path), "words.txt")
     with open(path, "w", encoding="utf-8") as out:
-        told, _ = run_seed(7, node_core, words=Words(out))
+        told = trace_of(7, Words(out))
     with open(path, encoding="utf-8") as lines:
         text = lines.readlines()
-    assert told.trace == one(7).trace
+    assert told == trace_of(7)
     assert any(" starts as " in line for line in text)
     assert all(float(line.split()[0]) >= 0 for line in text)

@@ -26,7 +26,7 @@ from mdcluster.core.effects import (
     WriteSuperblocks,
     ZeroSlot,
 )
-from mdcluster.core.events import Event, Line, PeerUp, Received
+from mdcluster.core.events import Event, Line, PeerUp
 from mdcluster.core.model import ArrayState, DeviceId, Life
 from mdcluster.core.timing import Timing
 from tests.sim.assembling import Assembler
@@ -41,8 +41,6 @@ from tests.timings import short
 
 if TYPE_CHECKING:
     from tests.sim.words import Words
-
-TRACE_MASK = (1 << 61) - 1
 
 SIM_TIMING = short(
     apply_deadline_ms=1600,
@@ -129,7 +127,6 @@ class World:
         self.words = words
         self.now_us = 0
         self.events = 0
-        self.trace = seed
         self.load: Counter[str] = Counter()
         self.hosts: list[Host] = []
         self.disks: dict[str, Disk] = {}
@@ -150,7 +147,6 @@ class World:
         self.trouble = False  # faults and administrators are at work
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
-        self._codes: dict[type, int] = {}
 
     # --- making it -----------------------------------------------------------------------
 
@@ -228,28 +224,15 @@ class World:
 
     # --- observation ---------------------------------------------------------------------
 
-    def _code(self, kind: type) -> int:
-        code = self._codes.get(kind)
-        if code is None:
-            code = self._codes[kind] = sum(ord(c) * 31**i for i, c in enumerate(kind.__name__))
-        return code
-
     def stepping(self, host: Host, event: Event) -> None:
         """A core is about to see an event."""
-        kind: type = type(event)
-        if kind is Received:
-            kind = type(event.message)  # type: ignore[union-attr]
-        elif kind is PeerUp:
+        if type(event) is PeerUp:
             self.witnesses.connected(host, event.life.node)
-        mixed = self._code(kind) + host.index * 7919 + self.now_us
-        self.trace = (self.trace * 1_000_003 ^ mixed) & TRACE_MASK
         if self.words is not None:
             self.words.event(self, host, event)
 
     def saw(self, host: Host, effect: Effect) -> None:
         """A host carries out an effect."""
-        mixed = self._code(type(effect)) + host.index * 104_729
-        self.trace = (self.trace * 1_000_003 ^ mixed) & TRACE_MASK
         self.load[type(effect).__name__] += 1
         if self.at_stage is not None and type(effect) in self.at_stage[0]:
             call, self.at_stage = self.at_stage[1], None

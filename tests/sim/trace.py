@@ -1,0 +1,56 @@
+"""A hash of all that the cores of one run see and do, to compare two runs of a seed."""
+
+import hashlib
+from dataclasses import fields, is_dataclass
+from enum import Enum
+
+from mdcluster.core.effects import Send
+from mdcluster.core.reasons import Reason
+from mdcluster.runtime.loop import CODEC
+from tests.sim.cores import node_core
+
+
+class Trace:
+    """Hashes each step's time, event and effects with all values, and each message's bytes.
+
+    That costs more than the simulation itself, so only runs that are compared use it.
+    """
+
+    def __init__(self):
+        self._hash = hashlib.sha256()
+
+    @property
+    def digest(self):
+        return self._hash.hexdigest()[:16]
+
+    def core(self, host):
+        """A core factory in place of `node_core`."""
+        node = node_core(host)
+        step = node.step
+
+        def traced_step(event, now_ms):
+            effects = step(event, now_ms)
+            self._hash.update(repr(_values((host.name, now_ms, event, effects))).encode())
+            for effect in effects:
+                if isinstance(effect, Send):
+                    self._hash.update(CODEC.encode(effect.message))
+            return effects
+
+        node.step = traced_step
+        return node
+
+
+def _values(value):
+    """Fields count by position, so renaming one keeps the hash. Sets have no order."""
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, Reason):
+        return value.code, str(value)
+    if value is None or isinstance(value, int | float | str | bytes):
+        return value
+    if isinstance(value, tuple | list):
+        return tuple(map(_values, value))
+    if isinstance(value, set | frozenset):
+        return tuple(sorted(map(_values, value)))
+    assert is_dataclass(value), f"the trace cannot hash a {type(value).__name__}"
+    return type(value).__name__, *(_values(getattr(value, f.name)) for f in fields(value))
