@@ -1,0 +1,79 @@
+"""Builds that store or send different formats have different versions.
+
+Otherwise pip does not install one over the other, and a refusal cannot name the version it needs.
+"""
+
+import json
+import re
+from pathlib import Path
+from uuid import UUID
+
+from packaging.version import Version
+
+from mdcluster.config import keystore
+from mdcluster.config.identity import render_identity
+from mdcluster.core.features import LEVEL
+from mdcluster.md.kernel.notes import Notes, write_notes
+from mdcluster.members import leave_records, nonceblock
+from mdcluster.metadata import cluster_area
+from mdcluster.witness import disk
+from tests.fixtures.record_fields import ROOTS
+from tests.released import RELEASES
+from tests.unit.wire.test_formats import fingerprint
+
+ROOT = Path(__file__).parents[2]
+VERSION = re.search(r"^version = (.*)", (ROOT / "setup.cfg").read_text(), re.M)[1]
+
+FORMATS = {}
+FORMATS["0.5.0"] = {
+    "feature level": 5,
+    "records": "4dec4ff2feac",
+    "cluster area": 1,
+    "identity": 1,
+    "leave-record": 1,
+    "nonce": 1,
+    "notes": 2,
+    "poison": 1,
+    "quorum-disk": 1,
+    "revoked": 1,
+    "secret-key": 1,
+}
+FORMATS["0.6.0"] = FORMATS["0.5.0"]
+"""By version. Never edit a row: add one, such as `FORMATS["0.6.0"] | {"nonce": 2}`."""
+
+
+def formats_of_this_build(folder):
+    """Every fixture that is named FORMAT-NUMBER counts too, so a new format needs no line here."""
+    found = {}
+    for path in (ROOT / "tests/fixtures").iterdir():
+        if named := re.fullmatch(r"(?!level)([a-z-]+)-(\d+)(\..*)?", path.name):
+            found[named[1]] = max(found.get(named[1], 0), int(named[2]))
+    write_notes(folder / "notes", Notes("array", 24, False, {}, gated=("dm-3",)))
+    return found | {
+        "feature level": LEVEL,
+        "records": fingerprint([root for roots in ROOTS.values() for root in roots], LEVEL),
+        "cluster area": cluster_area.VERSION,
+        "identity": int(render_identity(UUID(int=1)).split()[1]),
+        "leave-record": leave_records._VERSION,
+        "nonce": nonceblock._VERSION,
+        "notes": json.loads((folder / "notes").read_text())["format"],
+        "quorum-disk": disk.VERSION,
+        "secret-key": int(keystore._HEADER.split()[1]),
+    }
+
+
+def test_no_format_changes_without_the_version(tmp_path):
+    advice = "Raise the version in setup.cfg, and add its row to FORMATS."
+    assert formats_of_this_build(tmp_path) == FORMATS.get(VERSION), advice
+
+
+def test_the_version_is_newer_than_every_other():
+    others = {*FORMATS} - {VERSION} | {version for version, _ in RELEASES.values()}
+    assert Version(VERSION) > max(map(Version, others))
+
+
+def test_the_changelog_and_the_manual_have_the_version():
+    assert re.search(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.M)[1] == VERSION
+    series = re.escape(VERSION.rpartition(".")[0])
+    manual = (ROOT / "docs/guide/UPGRADE.md").read_text()
+    assert re.search(rf"^\| [^|]*{series} \| 2 to {LEVEL} \|$", manual, re.M)
