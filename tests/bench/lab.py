@@ -12,6 +12,7 @@ from pathlib import Path
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.errors import ControlError
 from mdcluster.control.verbs import ArrayArgs, CreateArgs, MemberArgs, StopArgs, Verb
+from tests.cluster import fork_server
 from tests.cluster.harness import LIMIT_S, Cluster, Daemon, TooLongError
 
 LOOK_S = 0.02
@@ -20,6 +21,11 @@ LOOK_S = 0.02
 
 class Lab(Cluster):
     """A cluster with the few words the measurements need."""
+
+    def _daemon(self, name: str, port: int) -> Daemon:
+        daemon = super()._daemon(name, port)
+        daemon.launch = fork_server.execute  # start-up time and memory are among the figures
+        return daemon
 
     def make(self, name: str, images: list[Path], *, clean: bool) -> ArrayDetail:
         """A raid1 on all nodes."""

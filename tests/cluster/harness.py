@@ -30,6 +30,8 @@ from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import Args, NoArgs, Verb
+from tests.agreement import agreed_writer
+from tests.cluster import fork_server
 from tests.timings import with_short_timings
 
 LIMIT_S = 20.0
@@ -74,6 +76,7 @@ class Daemon:
     port: int
     lines: list[dict[str, Any]] = field(default_factory=list)
     process: "subprocess.Popen[bytes] | None" = None
+    launch: Callable[[list[str]], Any] = fork_server.start
     _changed: threading.Condition = field(default_factory=threading.Condition)
     _reader: threading.Thread | None = None
 
@@ -110,9 +113,7 @@ class Daemon:
         limit = ["prlimit", f"--fsize={file_max_bytes}:unlimited"] if file_max_bytes else []
         if limit:  # a truncated byte-code file would break every later start
             limit += ["env", "PYTHONDONTWRITEBYTECODE=1"]
-        self.process = subprocess.Popen(
-            [*limit, *self.command()], stdin=subprocess.DEVNULL, stderr=subprocess.PIPE
-        )
+        self.process = self.launch([*limit, *self.command()])
         self._reader = threading.Thread(target=self._read, args=(self.process,), daemon=True)
         self._reader.start()
 
@@ -319,11 +320,7 @@ class Cluster:
                 seen.append(daemon.status())
             except ControlError:  # not listening yet
                 return None
-        writers = {status.writer for status in seen}
-        selves = [s for s in seen if s.node == s.writer and s.lease_ms_left]
-        if len(writers) != 1 or len(selves) != 1:
-            return None
-        return self.daemons[selves[0].node]
+        return self.daemons.get(agreed_writer(seen))
 
     def _any_news(self, end_s: float) -> None:
         """Until some daemon logs something, or for an instant: a lease makes no line."""

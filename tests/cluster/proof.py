@@ -17,7 +17,7 @@ from typing import Any
 from mdcluster.control.arrays import ArrayDetail
 from mdcluster.control.client import RefusedError
 from mdcluster.control.errors import ControlError
-from mdcluster.control.status import ClusterStatus, WhyData
+from mdcluster.control.status import WhyData
 from mdcluster.control.verbs import (
     ArrayArgs,
     CreateArgs,
@@ -26,6 +26,7 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
+from tests.agreement import agreed_writer
 from tests.blocks import BLOCK_BYTES, Block
 from tests.cluster.faulty_daemon_env import ENVIRONMENT
 from tests.cluster.harness import LIMIT_S, Cluster, Daemon, TooLongError
@@ -33,6 +34,7 @@ from tests.cluster.images import SECTOR_BYTES, superblock
 
 REPOSITORY = Path(__file__).parents[2]
 POLL_S = 0.02
+POLL_MAX_S = 0.1
 WINDOW_KIB = 1024
 WINDOW_SECTORS = 2 * WINDOW_KIB
 FAST = f"""
@@ -160,10 +162,14 @@ class ProofCluster(Cluster):
     def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
         """Ask again and again; the state of a daemon is no line of its log."""
         end_s = time.monotonic() + limit_s
-        while not self._quietly(reached):
-            if time.monotonic() > end_s:
+        while True:
+            asked_s = time.monotonic()
+            if self._quietly(reached):
+                return
+            if asked_s > end_s:
                 raise TooLongError(f"not within {limit_s} s: {what}\n{self.logs()}")
-            time.sleep(POLL_S)
+            # A costly question is asked less often, so that it leaves the daemons their CPU time.
+            time.sleep(min(max(4 * (time.monotonic() - asked_s), POLL_S), POLL_MAX_S))
 
     def _quietly(self, reached: Callable[[], bool]) -> bool:
         try:
@@ -247,18 +253,14 @@ class ProofCluster(Cluster):
     def writer_among(self, daemons: Iterable[Daemon], limit_s: float = LIMIT_S) -> Daemon:
         """The writer that these agree on, one of them; the others are not asked."""
         asked = list(daemons)
-        found: list[Daemon] = []
+        found: list[str] = []
 
         def agreed() -> bool:
-            seen: list[ClusterStatus] = [daemon.status() for daemon in asked]
-            writers = {status.writer for status in seen}
-            found[:] = [
-                self.daemons[s.node] for s in seen if s.node == s.writer and s.lease_ms_left
-            ]
-            return len(writers) == 1 and len(found) == 1
+            found[:] = [agreed_writer([daemon.status() for daemon in asked])]
+            return bool(found[0])
 
         self.until(agreed, f"a writer among {[d.name for d in asked]}", limit_s)
-        return found[0]
+        return self.daemons[found[0]]
 
 
 # --- what the records must show ------------------------------------------------------------

@@ -256,3 +256,14 @@ def test_a_resync_is_as_fast_as_was_said_last(
         code, _, err = Said(capsys)(writer, "--reload")
         assert code == 0 and "restart this daemon to apply the changes to log" in err
         cluster.until_in_sync("r")
+
+
+def test_the_first_writer_may_be_killed_as_soon_as_the_harness_names_it(tmp_path):
+    """Slow journals widen the gap between the first election and the first commit."""
+    with ProofCluster(tmp_path, default_timings=True) as cluster:
+        for name in cluster.daemons:
+            (cluster.proof(name).faults / "slow-journal").write_text("300")
+        cluster.start_all()
+        first = cluster.writer()
+        first.kill()
+        assert cluster.writer(not_=first.name).status().uuid

@@ -24,6 +24,7 @@ from mdcluster.control.protocol import SOCKET_PATH
 from mdcluster.control.status import ClusterStatus, WhyData
 from mdcluster.control.verbs import ArrayArgs, MemberArgs, NoArgs, NodeArgs, StillArgs, Verb
 from mdcluster.core.timing import Timing
+from tests.agreement import agreed_writer
 from tests.vm.lab import Guest, GuestProcess, Lab, LabError
 
 LIMIT_S = 150.0
@@ -210,10 +211,8 @@ class VmCluster:
 
         def agreed() -> bool:
             names = wanted or [name for name in self.daemons if self.lab[name].alive]
-            seen = [self.status(name) for name in names]
-            writers = {status.writer for status in seen}
-            found[:] = [s.node for s in seen if s.node == s.writer and s.lease_ms_left]
-            return len(writers) == 1 and found not in ([], [not_])
+            found[:] = [agreed_writer([self.status(name) for name in names])]
+            return found[0] not in ("", not_)
 
         which = f"among {wanted or 'all that live'}, not {not_ or 'nobody'}"
         self.until(agreed, f"a writer {which}", limit_s)
