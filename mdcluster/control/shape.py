@@ -6,7 +6,9 @@ has a default. Frozen dataclasses can be sent too.
 """
 
 import types
+from collections.abc import Callable
 from enum import StrEnum
+from functools import cache
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 from mdcluster.control.errors import ProtocolError
@@ -17,6 +19,7 @@ INT_MAX = (1 << 64) - 1
 """Positions on disk are unsigned 64 bits."""
 
 T = TypeVar("T")
+_field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
 
 _WORDS = {bool: "true or false", int: "an integer", float: "a number", str: "a string"}
 
@@ -41,7 +44,7 @@ def build(cls: type[T], raw: object, where: str, *, strict: bool = True) -> T:
     """
     if not isinstance(raw, dict):
         raise ProtocolError(f"{where}: expected an object, got {_found(raw)}")
-    kinds = get_type_hints(cls)
+    kinds = _field_types(cls)
     optional = getattr(cls, "_field_defaults", {})
     unknown = sorted(key for key in raw if key not in kinds)
     if strict and unknown:

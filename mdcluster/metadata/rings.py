@@ -151,7 +151,7 @@ def decode_record(raw: bytes, where: Where) -> Record:
             f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
-    if not any(raw):
+    if raw == bytes(len(raw)):  # most places are empty, and any() is slow on 16 KiB
         raise NotFoundError(where, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
         raise DamagedError(where, "neither a commit record nor empty", _ADVICE)
