@@ -13,16 +13,20 @@ from pathlib import Path
 import pytest
 
 from tests.vm import smoke
+from tests.vm.areas import AREA_OF, AREAS, CORE, name_of
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.installed import Hosts
 from tests.vm.cluster.proof import Proof
 from tests.vm.lab import Guest, Lab, LabError
+from tests.vm.lab.accelerator import uses_uml
 from tests.vm.lab.kernels import SERIES, TOOLS_PATH
 from tests.vm.lab.qemu import PROGRAM
+from tests.vm.results import Results
 
 HERE = Path(__file__).parent
 CHOSEN = os.environ.get("MDCLUSTER_VM_KERNEL", "").replace(",", " ").split()
 KERNELS = CHOSEN or list(SERIES)
+WANTED_AREAS = os.environ.get("MDCLUSTER_VM_AREA", "").replace(",", " ").split()
 CONSOLE_LINES = 40
 MD_STATE = """
 cd /sys/block
@@ -40,11 +44,19 @@ ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "vm: stock kernels in virtual machines")
-    config.addinivalue_line("markers", "smoke: the few of them that `make test` runs")
+    config.addinivalue_line("markers", "smoke: the few of them that CI runs")
+    config.addinivalue_line("markers", "core: the most telling test of an area (areas.py)")
     config.addinivalue_line("markers", "kernel(series): on this one only, unless it was chosen")
     config.addinivalue_line("markers", "proof: of a cluster under load; `make vm-soak` repeats it")
     config.addinivalue_line("markers", "small: needs one processor, so others may run beside it")
     config.addinivalue_line("markers", "long: takes minutes, only where a kernel was chosen")
+    if unknown := [area for area in WANTED_AREAS if area not in AREAS]:
+        raise pytest.UsageError(f"there is no area {unknown[0]}; choose from {', '.join(AREAS)}")
+    if path := os.environ.get("MDCLUSTER_VM_RESULTS"):
+        machine = "uml" if uses_uml() else "qemu"
+        again = bool(os.environ.get("MDCLUSTER_VM_AGAIN"))
+        results = Results(Path(path).absolute(), config.rootpath, machine=machine, again=again)
+        config.pluginmanager.register(results, "vm-results")
 
 
 def pytest_report_header() -> str:
@@ -57,7 +69,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Iterator[None]:
     """All tests here are of the vm tier; without QEMU they cannot run."""
     items.sort(key=_round)  # a long run that is ended early has whole rounds behind it
     if not ROUNDS and not CHOSEN:
@@ -67,13 +81,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
         item.add_marker(pytest.mark.proof)
     for item in smoke.draw([item for item in items if HERE in item.path.parents], SEED):
         item.add_marker(pytest.mark.smoke)
-    missing = shutil.which(PROGRAM, path=TOOLS_PATH) is None
+    missing = not uses_uml() and shutil.which(PROGRAM, path=TOOLS_PATH) is None
     for item in items:
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.vm)
             _mark_if_small(item)
+            if name_of(item) in CORE:
+                item.add_marker(pytest.mark.core)
             if missing:
                 item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing: make vm-tools"))
+    if WANTED_AREAS:
+        items[:] = [item for item in items if AREA_OF.get(item.path.name) in WANTED_AREAS]
+    if results := config.pluginmanager.get_plugin("vm-results"):
+        items[:] = results.select(items)
     yield  # by now -m may look at the marks
 
 

@@ -40,10 +40,19 @@ for n in $(seq $(cat /run/files)); do seq $n 500 | cmp - /mnt/$n || exit 1; done
 """
 
 
+@pytest.fixture
+def lab(lab):
+    if any(lab.image(disk.name).stat().st_blocks for disk in LAB["disks"]):
+        lab.reset()  # another test has used it
+    return lab
+
+
 @pytest.mark.kernel("6.12")
-def test_rolling_upgrade_under_a_mounted_array(lab):
+@pytest.mark.parametrize("commit", ["bb6213a", "fc30869"])
+def test_rolling_upgrade_under_a_mounted_array(lab, commit):
+    version, level = released.RELEASES[commit]
     cluster, first = VmCluster(lab, SLOW), lab["node1"]
-    old = {guest.name: released.install(guest.machine.folder / "old") for guest in lab.guests}
+    old = {g.name: released.install(g.machine.folder / commit, commit) for g in lab.guests}
 
     lab.fence.mood = Mood.FAILS  # a guest that is fenced by mistake keeps its log
 
@@ -70,7 +79,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
     for guest in lab.guests:
         cluster.configure(guest, timing=TIMING)
         start(guest.name, old[guest.name])
-    assert cluster.status(cluster.writer()).version == released.VERSION
+    assert cluster.status(cluster.writer()).version == version
     legs = [cluster.image("d1"), cluster.image("d2")]
     for leg in legs:
         fill_with_noise(leg, 1)
@@ -83,7 +92,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
     with Load(lab.guests, blocks, "/persist/known", "/dev/md/data", 400) as load:
         load.progress()
         install("node1", ["python"], writer="node3")
-        assert not gates.existing(first), "the previous version could not take them over"
+        assert bool(gates.existing(first)) == (level >= 5), "only level 5 can take gates over"
         install("node1", old["node1"], writer="node1")
         install("node1", ["python"], writer="node1")
         install("node2", ["python"], writer="node1")
@@ -108,8 +117,6 @@ def test_rolling_upgrade_under_a_mounted_array(lab):
 @pytest.mark.kernel("6.12")
 def test_running_arrays_get_error_gates_without_a_resync(lab):
     """From the last release without gates: a mounted raid1, and a raid10 that all nodes write."""
-    if any(lab.image(disk.name).stat().st_blocks for disk in LAB["disks"]):
-        lab.reset()  # another test has used it
     arrays = {"files": ("d3", "d4"), "data": ("d1", "d2")}
     cluster, first = VmCluster(lab, ""), lab["node1"]
     lab.fence.mood = Mood.FAILS

@@ -45,5 +45,5 @@ def test_the_environment_decides(kernel: Kernel, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setenv(module.CHOICE, "kvm")
     assert accelerator(kernel) == "kvm"
     monkeypatch.setenv(module.CHOICE, "fast")
-    with pytest.raises(LabError, match="must be kvm or tcg"):
+    with pytest.raises(LabError, match="must be kvm, tcg or uml"):
         accelerator(kernel)

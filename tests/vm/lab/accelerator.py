@@ -28,12 +28,16 @@ PROBE_INIT = f"""#!/bin/sh
 """
 
 
+def uses_uml() -> bool:
+    return os.environ.get(CHOICE) == "uml"
+
+
 def accelerator(kernel: Kernel) -> str:
     """As the environment says, or kvm if a guest boots with it, or else tcg."""
     chosen = os.environ.get(CHOICE, "")
     if chosen:
-        if chosen not in ("kvm", "tcg"):
-            raise LabError(f"{CHOICE} must be kvm or tcg, not {chosen!r}")
+        if chosen not in ("kvm", "tcg", "uml"):
+            raise LabError(f"{CHOICE} must be kvm, tcg or uml, not {chosen!r}")
         return chosen
     if not os.access(KVM, os.R_OK | os.W_OK):
         return "tcg"

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from tests.vm.lab import uml
 from tests.vm.lab.channel import Channel
 from tests.vm.lab.errors import CommandError, GuestDeadError, LabError, LateError
 from tests.vm.lab.faulty import FaultyDisks
@@ -75,6 +76,8 @@ class Guest:
         with self._life:
             if self.alive:
                 raise LabError(f"{self.name} runs already")
+            if self._process is not None:
+                self._process.kill()  # a User-Mode Linux that has ended may leave processes
             self._started_s = time.monotonic()
             self.boot_s = 0.0
             for disk in self.disks.values():
@@ -82,7 +85,8 @@ class Guest:
             with self._listener("agent") as agent, self._listener("fence") as fence:
                 ends = (self.machine.socket("net-switch"), self.machine.socket("net-guest"))
                 self._network.plug(self.name, *ends)
-                self._process = Process(self.machine)
+                kind = uml.Process if self.machine.accelerator == "uml" else Process
+                self._process = kind(self.machine)
                 self._channel = Channel(self.name, self._accept(agent))
                 self._on_fence(self.name, self._accept(fence))
 

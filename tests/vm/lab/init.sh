@@ -18,12 +18,19 @@ done </modules/order
 for word in $(cat /proc/cmdline); do
     case $word in lab.dir=*) lab_dir=${word#lab.dir=} ;; esac
 done
-mount -t 9p -o "ro,trans=virtio,version=9p2000.L,msize=524288,cache=loose" host /host
+if [ -e /sys/block/ubda ]; then # User-Mode Linux
+    drive=ubd
+    mount -t hostfs -o ro,/ host /host
+    ip link set vec0 name eth0
+else
+    drive=vd
+    mount -t 9p -o "ro,trans=virtio,version=9p2000.L,msize=524288,cache=loose" host /host
+fi
 # shellcheck source=/dev/null  # made by boot.py
 . "/host$lab_dir/boot.env"
 
 if [ "$lab_userland" = installed ]; then
-    own=$(grep -lx lab-persist /sys/block/vd*/serial | cut -d/ -f4)
+    own=$(grep -lx lab-persist /sys/block/"$drive"*/serial | cut -d/ -f4)
     mount -t ext4 "/dev/$own" /rw
 else
     mount -t tmpfs -o size=75% rw /rw
@@ -86,7 +93,7 @@ shared() { # KERNEL_NAME DISK: disks.sh puts below a name that a test can make f
     echo "0 $(cat "/new/sys/block/$1/size") linear /dev/disk/lab/$2 0" >"/new/run/lab/disks/$name"
 }
 mkdir -p /new/dev/disk/lab /new/run/lab/disks
-for disk in /new/sys/block/vd*; do
+for disk in /new/sys/block/"$drive"*; do
     serial=$(cat "$disk/serial")
     case $serial in
     lab-persist) persist "${disk##*/}" ;;
@@ -135,7 +142,7 @@ done
 END
 cat >/new/run/lab/main.sh <<'END'
 cd "$lab_checkout"
-(
+[ ! -e /dev/hvc0 ] || (
     exec </dev/hvc0 >/dev/hvc0 2>&1
     export PS1="$LAB_GUEST:\w# "
     # A shell takes a second to start, so it is started when the first line comes.

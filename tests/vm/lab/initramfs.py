@@ -14,20 +14,11 @@ from pathlib import Path
 
 from tests.vm.lab.cpio import Archive
 from tests.vm.lab.errors import LabError
-from tests.vm.lab.kernels import TOOLS_PATH, Kernel, locked_cache
+from tests.vm.lab.kernels import TOOLS_PATH, Kernel, UmlKernel, locked_cache
 
-MODULES = (
-    "virtio_pci",
-    "virtio_blk",
-    "virtio_net",
-    "virtio_console",
-    "9pnet_virtio",
-    "9p",
-    "overlay",
-    "ext4",
-    "dm_mod",
-)
+MODULES = ("overlay", "ext4", "dm_mod")
 """What a guest needs before it can load modules from its root file system."""
+QEMU_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "9pnet_virtio", "9p")
 UNUSED_AFTER_S = 7 * 86400
 INIT = Path(__file__).with_name("init.sh")
 
@@ -83,8 +74,9 @@ def busybox() -> bytes:
 
 def _with_dependencies(kernel: Kernel) -> list[Path]:
     """The files of `MODULES` and of all they need, in the order in which they can be loaded."""
+    names = MODULES if isinstance(kernel, UmlKernel) else (*QEMU_MODULES, *MODULES)
     done = subprocess.run(
-        ["modprobe", "-d", kernel.root, "-S", kernel.version, "-a", "--show-depends", *MODULES],
+        ["modprobe", "-d", kernel.root, "-S", kernel.version, "-a", "--show-depends", *names],
         env={**os.environ, "PATH": TOOLS_PATH},
         capture_output=True,
         text=True,

@@ -34,6 +34,7 @@ BACKPORTS = (
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
     " http://deb.debian.org/debian trixie-backports main\n"
 )
+UML_PACKAGE = "user-mode-linux"
 TOOLS_PATH = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 DOWNLOAD_LIMIT_S = 600.0
 AS_ROOT = ("-o", "APT::Sandbox::User=root")
@@ -61,6 +62,36 @@ class Kernel:
     @property
     def modules(self) -> Path:
         return self.root / "lib" / "modules" / self.version
+
+
+class UmlKernel(Kernel):
+    """Debian's build of the same source as a program: the package user-mode-linux."""
+
+    @property
+    def version(self) -> str:
+        return next((self.root / "lib/modules").iterdir()).name
+
+    @property
+    def image(self) -> Path:
+        return self.root / "usr/bin/linux.uml"
+
+
+def obtain_uml(series: str) -> Kernel:
+    """User-Mode Linux of this series: from the cache, or from the archive."""
+    with locked_cache() as cache:
+        kernel = UmlKernel(series, cache / UML_PACKAGE)
+        if not kernel.root.exists():
+            building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
+            _tool("apt-get", *AS_ROOT, "download", "-qq", UML_PACKAGE, cwd=building)
+            unpacked = building / UML_PACKAGE
+            _tool("dpkg", "-x", str(next(building.glob("*.deb"))), str(unpacked))
+            (unpacked / "usr/lib/uml").rename(unpacked / "lib")
+            _tool("depmod", "-b", str(unpacked), UmlKernel(series, unpacked).version)
+            unpacked.rename(kernel.root)
+            shutil.rmtree(building)
+    if not kernel.version.startswith(f"{series}."):
+        raise LabError(f"User-Mode Linux is {kernel.version} here; use QEMU for {series}")
+    return kernel
 
 
 def cache_dir() -> Path:

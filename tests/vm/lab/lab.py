@@ -8,7 +8,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self, TypeVar
 
-from tests.vm.lab.accelerator import accelerator
+from tests.vm.lab.accelerator import accelerator, uses_uml
 from tests.vm.lab.boot import address_of, boot_env, compile_checkout, mac_of
 from tests.vm.lab.disks import Disk, can_bypass_cache, make_image, make_persist_image
 from tests.vm.lab.errors import LabError
@@ -17,7 +17,7 @@ from tests.vm.lab.fencing import FenceDevice
 from tests.vm.lab.folder import LabFolder
 from tests.vm.lab.guest import BOOT_LIMIT_S, Guest
 from tests.vm.lab.initramfs import initramfs
-from tests.vm.lab.kernels import obtain
+from tests.vm.lab.kernels import obtain, obtain_uml
 from tests.vm.lab.network import Network
 from tests.vm.lab.qemu import Drive, Machine
 
@@ -55,7 +55,7 @@ class Lab:
     ) -> None:
         if not 1 <= nodes <= NODES_MAX:
             raise LabError(f"1 to {NODES_MAX} guests, not {nodes}")
-        self.kernels = [obtain(series) for series in kernel.split("+")]
+        self.kernels = [(obtain_uml if uses_uml() else obtain)(x) for x in kernel.split("+")]
         self.accelerator = accelerator(self.kernels[0])
         compile_checkout()
         self._disks = {disk.name: disk for disk in disks}

@@ -1,0 +1,75 @@
+"""The areas of `make vm AREA=...`, and the test of each that `make vm-core` runs."""
+
+from typing import NamedTuple
+
+
+class Area(NamedTuple):
+    files: str  # without `test_` and `.py`
+    core: str
+
+
+AREAS = {
+    "lab": Area(
+        "lab teardown",
+        "test_lab.py::test_a_power_cut_takes_what_was_not_synced_and_leaves_what_was[6.12]",
+    ),
+    "driver": Area(
+        "kernel_port block_size selftest traces",
+        "test_kernel_port.py::test_a_few_promises_of_the_port[6.12]",
+    ),
+    "gates": Area(
+        "error_gate multipath sites",
+        "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
+    ),
+    "failover": Area(
+        "proofs two_guests stay_up policy_leave walk",
+        "test_proofs.py::test_writer_killed_in_resync[6.12-0]",
+    ),
+    "fencing": Area(
+        "reservations reservations_multipath reservations_nvme lio_abort watchdog",
+        "test_reservations.py::test_power_cut_then_freeze_then_release[6.12]",
+    ),
+    "sites": Area(
+        "site_loss",
+        "test_site_loss.py::test_a_site_loses_power[6.12-reservations-0-1]",
+    ),
+    "disks": Area(
+        "bad_disks medium_errors hanging_disks pulled_disks thin_pool flush",
+        "test_medium_errors.py::test_a_repair_and_a_replacement_lose_neither_sector[6.1-1]",
+    ),
+    "changes": Area(
+        "changes per_node large_disks disk_names split",
+        "test_changes.py::test_re_add_copies_what_any_host_has_written_and_no_more[6.1-0]",
+    ),
+    "exclusive": Area(
+        "exclusive unowned serve",
+        "test_exclusive.py::test_ext4_moves_to_a_survivor[6.12-0]",
+    ),
+    "adoption": Area(
+        "adoption cures_adoption md_cluster",
+        "test_adoption.py::test_there_and_back[6.1]",
+    ),
+    "reports": Area(
+        "other_eyes mdstat spectator",
+        "test_other_eyes.py::test_all_words_agree[6.1-0]",
+    ),
+    "host": Area(
+        "boot setup package systemd unit_templates udev cures",
+        "test_boot.py::test_recipe[6.12]",
+    ),
+    "upgrade": Area(
+        "upgrade",
+        "test_upgrade.py::test_rolling_upgrade_under_a_mounted_array[6.12-fc30869]",
+    ),
+    "neighbours": Area(
+        "ocfs2 on_top pacemaker libvirt",
+        "test_ocfs2.py::test_survivors_stay_up[6.12-agent]",
+    ),
+}
+AREA_OF = {f"test_{file}.py": name for name, area in AREAS.items() for file in area.files.split()}
+CORE = {area.core for area in AREAS.values()}
+
+
+def name_of(item):
+    """Its node id within the tier, without the group that xdist appends."""
+    return f"{item.path.name}::{item.name}"

@@ -1,0 +1,82 @@
+"""Guests in Debian's User-Mode Linux, whose programs compute at the host's speed.
+
+A guest has the same channels as under QEMU. Its ports are serial lines, and it has no shell.
+"""
+
+import os
+import signal
+import socket
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from tests.vm.lab import qemu
+from tests.vm.lab.errors import LabError
+from tests.vm.lab.processes import start
+from tests.vm.standalone.ports import UML_LINES
+
+NO_REBOOT = ("bash", "-c", 'exec -a /no-reboot "$0" "$@"')
+"""To reboot, the kernel executes its argv[0] again. With this one it ends instead."""
+
+
+class Process(qemu.Process):
+    """A kernel, and the processes of its group: its disk thread and the guest's programs."""
+
+    def __init__(self, machine):
+        if machine.cpus > 1 or any(drive.throttle for drive in machine.drives):
+            raise LabError("User-Mode Linux has one CPU and no throttled disks; use QEMU")
+        self._log = machine.console
+        with ExitStack() as stack:
+            ports = {name: stack.enter_context(socket.socket(socket.AF_UNIX)) for name in UML_LINES}
+            for name, port in ports.items():
+                port.connect(str(machine.socket(name.removeprefix("lab."))))
+            card = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+            card.bind(str(machine.socket("net-guest")))
+            card.connect(str(machine.socket("net-switch")))
+            lines = {UML_LINES[name]: port.fileno() for name, port in ports.items()}
+            command = _command(machine, lines, card.fileno())
+            self._popen = start(command, machine.console, [*lines.values(), card.fileno()])
+        # Only the kernel itself dies with us. This shell ends the rest once its input closes.
+        self._reaper = subprocess.Popen(
+            ["sh", "-c", f"read _; kill -KILL -{self.pid}"],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        )
+
+    def kill(self):
+        """No write of the guest lands after this returns."""
+        if self._reaper.poll() is not None:
+            return
+        with suppress(ProcessLookupError):
+            os.killpg(self.pid, signal.SIGKILL)
+        self._reaper.kill()
+        self._reaper.communicate()
+        self._popen.wait()
+        while _has_members(self.pid):
+            time.sleep(0.005)
+
+    def complaint(self):
+        return ""  # the console has it
+
+
+def _command(machine, lines, card):
+    return [
+        *(*NO_REBOOT, str(machine.kernel), f"mem={machine.memory_mib}M"),
+        *(f"initrd={machine.initramfs}", f"uml_dir={machine.folder}"),
+        *("con=null", "ssl=null", "con0=null,fd:1"),
+        *(f"ssl{line}=fd:{fd},fd:{fd}" for line, fd in lines.items()),
+        *(f"ubd{n}c={drive.image},,{drive.serial}" for n, drive in enumerate(machine.drives)),
+        f"vec0:transport=fd,fd={card},mac={machine.mac}",
+        *("loglevel=5", "oops=panic", f"lab.dir={machine.folder}", *machine.append.split()),
+    ]
+
+
+def _has_members(group):
+    for path in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            state, _, found = path.read_text().rpartition(")")[2].split()[:3]
+            if int(found) == group and state != "Z":
+                return True
+    return False

@@ -1,0 +1,129 @@
+"""A pytest plugin that records which guest tests passed on which code, and leaves those out."""
+
+import ast
+import hashlib
+import json
+import re
+import subprocess
+from collections import Counter, defaultdict
+from contextlib import suppress
+from functools import cache
+
+import pytest
+
+from tests.vm.areas import AREA_OF, name_of
+
+PRODUCT = ("mdcluster", "daemon", "tools", "debian")
+HELPERS = ("tests/vm/lab", "tests/vm/cluster", "tests/vm/guest", "tests/vm/standalone")
+PASSED, OUTDATED, FAILED, NOT_RUN = STATES = ("passed", "on other code", "failed", "not run")
+
+
+def meaning(path):
+    """The contents of a file. For Python, comments, docstrings and layout do not count."""
+    if path.suffix != ".py":
+        return path.read_bytes()
+    tree = ast.parse(path.read_bytes())
+    for node in ast.walk(tree):
+        if isinstance(getattr(node, "body", None), list):
+            node.body = [one for one in node.body if not _is_docstring(one)]
+    return ast.dump(tree).encode()
+
+
+def _is_docstring(node):
+    return isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+
+
+@cache
+def digest(root, *places):
+    """Of these files and folders of the checkout."""
+    paths = (path for place in places for path in (root / place, *(root / place).rglob("*")))
+    hashed = hashlib.sha256()
+    for path in sorted(paths):
+        if path.is_file() and not path.is_symlink() and "__pycache__" not in path.parts:
+            hashed.update(f"\0{path.relative_to(root)}\0".encode() + meaning(path))
+    return hashed.hexdigest()[:12]
+
+
+@cache
+def recipes_digest(root):
+    pages = sorted([*root.glob("README.md"), *root.glob("docs/*/*.md")])
+    blocks = (re.findall(r"(?ms)^```\w+\n.*?^```", page.read_text()) for page in pages)
+    return hashlib.sha256(repr(list(blocks)).encode()).hexdigest()[:12]
+
+
+class Results:
+    """The file has a JSON line for each test that has ended. The last line of a test counts."""
+
+    def __init__(self, path, root, *, machine, again):
+        self._path, self._root, self._machine, self._again = path, root, machine, again
+        self._wanted = {}
+        self._reports = defaultdict(list)
+
+    def _code(self, item):
+        file = str(item.path.relative_to(self._root))
+        tests = [digest(self._root, file), digest(self._root, *HELPERS)]
+        if re.search(r"\b(recipes|installed)\b", item.path.read_text()):
+            tests.append(recipes_digest(self._root))
+        return {"product": digest(self._root, *PRODUCT), "tests": tests}
+
+    def _states(self):
+        last = {}
+        for text in self._path.read_text().splitlines() if self._path.exists() else ():
+            with suppress(ValueError):  # an interruption has cut the line short
+                line = json.loads(text)
+                last[line["machine"], line["test"]] = line
+        return {
+            name: _state(last.get((self._machine, name)), code)
+            for name, code in self._wanted.items()
+        }
+
+    def select(self, items):
+        """The tests that still have to run. The code is read now, before any guest uses it."""
+        self._wanted = {name_of(item): self._code(item) for item in items}
+        states = self._states()
+        return [item for item in items if self._again or states[name_of(item)] != PASSED]
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item):
+        report = yield
+        reports = self._reports[name_of(item)]
+        reports.append(report)
+        ended = len(reports) == 3 or any(one.failed for one in reports)  # not interrupted
+        if report.when == "teardown" and ended and not any(one.skipped for one in reports):
+            self._append(name_of(item), reports)
+        return report
+
+    def _append(self, name, reports):
+        git = ["git", "-C", self._root, "describe", "--always", "--dirty"]
+        line = {
+            "test": name,
+            "machine": self._machine,
+            "passed": all(report.passed for report in reports),
+            "commit": subprocess.run(git, capture_output=True, text=True, check=False).stdout[:-1],
+            "code": self._wanted[name],
+            "took_s": {report.when: round(report.duration) for report in reports},
+        }
+        with self._path.open("a") as file:
+            file.write(f"\n{json.dumps(line)}")  # the newline first ends a line that was cut short
+
+    def pytest_sessionfinish(self, session, exitstatus):
+        if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+
+    def pytest_terminal_summary(self, terminalreporter):
+        counts = defaultdict(Counter)
+        for name, state in self._states().items():
+            counts[AREA_OF[name.partition("::")[0]]][state] += 1
+        if counts:  # xdist's controller has collected nothing
+            terminalreporter.section(f"{self._machine} results in {self._path}")
+            rows = [(area, *(found[s] for s in STATES)) for area, found in sorted(counts.items())]
+            for area, *cells in [("area", *STATES), *rows]:
+                terminalreporter.line(f"{area:12}" + "".join(f"{cell:>15}" for cell in cells))
+
+
+def _state(line, code):
+    if line is None:
+        return NOT_RUN
+    if not line["passed"]:
+        return FAILED
+    return PASSED if line["code"] == code else OUTDATED
