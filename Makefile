@@ -5,6 +5,7 @@ BIN    := $(VENV)/bin
 READY  := $(VENV)/.ready
 SEEDS  ?= 1000
 WALK_S ?= 1200
+VM_RESULTS ?= .vm-results.jsonl
 JOBS   ?= $(shell nproc)
 PREFIX ?= /opt/mdcluster
 
@@ -13,26 +14,53 @@ HOST_FILES := $(PYTHON) -B -m mdcluster.hostfiles --root '$(DESTDIR)/'
 
 # Daemons and commands that are compiled anew at each start need twice as long for it.
 unexport PYTHONDONTWRITEBYTECODE
+# An ordinary user's PATH lacks mdadm.
+export PATH := $(PATH):/usr/sbin:/sbin
 
 .DEFAULT_GOAL := help
+.PHONY: check vm-core test-extended extended extended-tools
 .PHONY: help demo test lint unit scenarios planted cluster walk sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
 help: ## this list
-	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
+	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 demo: $(READY) ## three daemons, a RAID1, a resync taken over: watch it (under 40 s)
 	@$(BIN)/python -m tests.demo
 
-# Fewer than `make sim`, lest all of it takes more than 25 minutes on two cores.
-test: SEEDS := 600
-test: WALK_S := 60
-test: tools $(READY) lint scenarios sim planted unit cluster walk $(or $(VM),vm-smoke) ## everything (VM=vm: all of the vm tier)
+check: lint scenarios ## lint, types, scenarios and some seeds (90 s)
+	$(BIN)/python -m tests.sim.run --seeds 100 --no-floors --jobs $(JOBS)
 
-# Tests in as many processes as there are cores; those of several guests alone, for they need them all.
+test: tools check ## also the unit tests and real daemons; no root, QEMU or services (8 min)
+	$(UNIT) -m 'not extended'
+	$(CLUSTER) -m 'not extended'
+
+# Fewer than `make sim` and `make walk`, so that CI takes under 25 minutes on two cores.
+test-extended: SEEDS := 600
+test-extended: WALK_S := 60
+test-extended: extended-tools sim planted extended walk $(or $(VM),vm-smoke) ## what CI runs after `make test` (VM=vm: all guests)
+
+extended: $(READY)
+	$(UNIT) -m extended
+	$(CLUSTER) -m extended
+
 SPREAD := -n $(JOBS) --dist worksteal
+# These tests also wait, so they get more processes than there are cores. The harness has ports for 24.
+workers = -n $(shell expr $(JOBS) \* $1) --maxprocesses 24 --dist worksteal
+UNIT := $(BIN)/pytest -q $(call workers,2) tests/unit
+CLUSTER := $(BIN)/pytest -q $(call workers,3) tests/cluster
+# Tests of several guests need all cores, so only those of one guest run side by side.
 SIDE_BY_SIDE := -n $(JOBS) --maxprocesses 4 --dist loadgroup
-IN_GUESTS := MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) $(BIN)/pytest --instafail
+ifdef UML
+export MDCLUSTER_VM_ACCEL := uml
+KERNEL ?= 6.1
+endif
+IN_GUESTS := MDCLUSTER_VM_KERNEL=$(KERNEL) MDCLUSTER_VM_SEED=$(VM_SEED) MDCLUSTER_VM_AREA='$(AREA)' \
+	$(BIN)/pytest --instafail
+# The guest tests with this mark that have not passed yet. A failure among the first does not stop the others.
+resume = export MDCLUSTER_VM_RESULTS='$(VM_RESULTS)' MDCLUSTER_VM_AGAIN=$(AGAIN); \
+	$(IN_GUESTS) -v -m '$1 and small' $(SIDE_BY_SIDE) tests/vm; first=$$?; \
+	[ $$first -le 1 ] && $(IN_GUESTS) -v -m '$1 and not small' --durations=12 tests/vm && exit $$first
 
 lint: $(READY) ## formatting, linter, strict types
 	$(BIN)/ruff format --check .
@@ -41,8 +69,8 @@ lint: $(READY) ## formatting, linter, strict types
 	@ln -sr mdcluster/* daemon tools $(VENV)/typed/mdcluster/
 	$(BIN)/mypy
 
-unit: $(READY) ## pure functions, codecs, formats, drivers
-	$(BIN)/pytest -q $(SPREAD) tests/unit
+unit: extended-tools $(READY) ## pure functions, codecs, formats, drivers
+	$(UNIT)
 
 scenarios: $(READY) ## several cores, step by step (REWRITE=1 rewrites what they print)
 	$(BIN)/pytest -q $(SPREAD) tests/scenarios $(if $(REWRITE),--rewrite)
@@ -50,8 +78,8 @@ scenarios: $(READY) ## several cores, step by step (REWRITE=1 rewrites what they
 planted: $(READY) ## bugs put into the core on purpose: the simulator must catch each
 	$(BIN)/pytest -q $(SPREAD) tests/sim
 
-cluster: $(READY) ## real daemons, real sockets, real files
-	$(BIN)/pytest -q $(SPREAD) tests/cluster
+cluster: extended-tools $(READY) ## real daemons, real sockets, real files
+	$(CLUSTER)
 
 walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daemons (WALK_SEED=n: again)
 	$(BIN)/python -m tests.walk --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
@@ -64,14 +92,16 @@ sim-soak: SEEDS := 10000
 sim-soak: $(READY) ## SEEDS=10000 from a random, printed seed (FIRST=n repeats a run)
 	$(BIN)/python -m tests.sim.run --first $(or $(FIRST),random) --seeds $(SEEDS) --jobs $(JOBS)
 
-vm: vm-tools deb-tools deb-libraries $(READY) ## stock kernels in virtual machines (KERNEL=6.12: all tests on this one)
+vm: vm-tools deb-tools deb-libraries $(READY) ## the guest tests that have not passed on this code (AREA=gates, KERNEL=6.12, UML=1, AGAIN=1)
 	@tests/need-tools.sh corosync:corosync dlm_controld:dlm-controld multipathd:multipath-tools lvm:lvm2 \
 		lvmlockd:lvm2-lockd mkfs.gfs2:gfs2-utils \
 		pacemakerd:pacemaker crm_resource:pacemaker-cli-utils pcs:pcs \
 		/lib/systemd/system/libvirtd.service:libvirt-daemon-system virsh:libvirt-clients \
 		sshd:openssh-server lintian:lintian
-	$(IN_GUESTS) -v -m small $(SIDE_BY_SIDE) tests/vm
-	$(IN_GUESTS) -v -m 'not small' --durations=12 tests/vm
+	$(call resume,vm)
+
+vm-core: vm-tools $(READY) ## the most telling guest test of each area (45 min)
+	$(call resume,core)
 
 vm-soak: vm-tools $(READY) ## ROUNDS=10 of every proof at random moments, both kernels (VM_SEED=n: again)
 	MDCLUSTER_VM_ROUNDS=$(or $(ROUNDS),10) $(IN_GUESTS) -v -m proof tests/vm
@@ -103,8 +133,11 @@ fuzz: $(READY) ## atheris on our parsers (FUZZ_S=600 seconds in all; TARGET=wire
 		|| $(BIN)/pip install --disable-pip-version-check --quiet --editable '.[fuzz]'
 	$(BIN)/python -m tests.fuzz $(if $(FUZZ_S),--seconds $(FUZZ_S)) $(TARGET)
 
-tools: ## the tools that tests compare with: installed if root, named if not
-	@tests/need-tools.sh mdadm:mdadm qemu-io:qemu-utils nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio \
+tools: ## the tools of `make test`: installed if root, named if not
+	@tests/need-tools.sh mdadm:mdadm nbdinfo:libnbd-bin strace:strace man:man-db cpio:cpio
+
+extended-tools: tools ## those of the tests that are marked `extended`, likewise
+	@tests/need-tools.sh qemu-io:qemu-utils \
 		fence_dummy:fence-agents etcd:etcd-server etcdctl:etcd-client openssl:openssl \
 		promtool:prometheus ocf-tester:resource-agents xmllint:libxml2-utils
 
@@ -117,7 +150,8 @@ vm-tools: ## the tools of the vm tier, likewise
 $(READY): setup.cfg pyproject.toml
 	$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed: make PYTHON=python3.12")'
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null || tests/need-tools.sh ensurepip:python3-venv
-	$(PYTHON) -m venv $(VENV)
+	@# A second Python over the first would mix their libraries.
+	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --disable-pip-version-check --editable '.[dev]' >$(VENV)/install.log 2>&1 \
 		|| { cat $(VENV)/install.log; exit 1; }
 	@touch $@
@@ -140,7 +174,7 @@ deb-libraries:
 	@tests/need-tools.sh mkinitramfs:initramfs-tools-core \
 		$(foreach name,$(DEBIAN_MODULES),$(DIST_PACKAGES)/$(name):python3-$(subst _,-,$(name)))
 
-test-debian: tools deb-libraries $(READY) ## unit and cluster tests with the libraries that the package uses
+test-debian: extended-tools deb-libraries $(READY) ## unit and cluster tests with the libraries that the package uses
 	mkdir -p $(VENV)/debian
 	ln -sf $(addprefix $(DIST_PACKAGES)/,$(DEBIAN_MODULES) decorator.py) $(VENV)/debian/
 	PYTHONPATH=$(abspath $(VENV)/debian) $(BIN)/pytest -q $(SPREAD) $(or $(TESTS),tests/unit tests/cluster)

@@ -2,9 +2,11 @@
 
 import signal
 
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
-settings.register_profile("mdcluster", deadline=None)
+settings.register_profile(
+    "mdcluster", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("mdcluster")
 
 # A shell starts what runs in its background with SIGINT ignored, and programs inherit that.

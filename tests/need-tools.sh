@@ -9,7 +9,8 @@ for pair; do
 done
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null 2>&1; then
-    export DEBIAN_FRONTEND=noninteractive
+    # SYSTEMD_OFFLINE: systemctl starts none of the packages' units.
+    export DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1
     apt-get update -qq
     # shellcheck disable=SC2086  # a list of packages
     exec apt-get install -qq -y --no-install-recommends $missing >/dev/null

@@ -259,8 +259,8 @@ def test_wrong_and_duplicate_addresses_are_all_told_and_nothing_is_made(
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes and array `r` in sync over i0 and i1."""
-    with Cluster(tmp_path) as cluster:
+    """Three nodes and array `r` in sync over i0 and i1. It never starts degraded by itself."""
+    with Cluster(tmp_path, settings="[policy]\ndegraded_wait_ms = 600000\n") as cluster:
         cluster.start_all()
         writer = cluster.writer()
         assert create(writer, "r", *(cluster.image(f"i{leg}", MIB) for leg in range(2))).code == 0
@@ -287,6 +287,7 @@ def cut(image: Path) -> None:
 
 
 @pytest.mark.parametrize("vanish", [cut, Path.unlink], ids=["cut", "removed"])
+@pytest.mark.extended
 def test_a_member_that_vanishes_is_failed_and_its_content_never_made_up(
     pair: Cluster, vanish: Callable[[Path], None]
 ) -> None:

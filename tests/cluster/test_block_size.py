@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.proof import ProofDaemon
 from tests.cluster.test_upgrade import NEW, MixedCluster, ReleaseDaemon
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 SECTORS_BY_NAME = """
 import os

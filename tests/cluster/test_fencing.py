@@ -101,6 +101,7 @@ def mdcadm(daemon, *words):
     return subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
 
 
+@pytest.mark.extended
 def test_the_harmless_test_requires_power_on(cluster: ProofCluster, tmp_path: Path) -> None:
     nodes = "".join(f"nodes.{x}.status_file = '{tmp_path}/{x}.power'\n" for x in "ab")
     config = tmp_path / "dummy.toml"

@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.proof import ProofCluster
 from tests.unit.tools.schemas import check
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 MIB = 1 << 20
 POLICY = "[policy]\ndegraded_wait_ms = 1000\n"

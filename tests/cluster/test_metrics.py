@@ -16,7 +16,7 @@ from mdcluster.tools.mdcadm import main
 from tests.cluster.harness import free_ports
 from tests.cluster.proof import ProofCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 RULES = SHARE / "monitoring/alerts.yml"
 

@@ -19,7 +19,7 @@ import pytest
 from mdcluster import hostfiles
 from tests.unit.tools import schemas
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 ROOT = Path(__file__).parents[2]
 LIMIT_S = 90

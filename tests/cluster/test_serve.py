@@ -20,7 +20,7 @@ from tests.cluster.harness import free_ports
 from tests.cluster.proof import ProofCluster
 from tests.unit.tools import schemas
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 LIMIT_S = 60
 
 

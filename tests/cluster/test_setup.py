@@ -52,6 +52,7 @@ def test_setup_changes_nothing_unasked(hosts):
     assert not list(hosts.base.glob("*/state"))
 
 
+@pytest.mark.extended
 def test_setup_finishes_after_each_interruption(hosts):
     words = [*setup_words(hosts), "--yes"]
     for host, op in [
@@ -82,6 +83,7 @@ def test_setup_finishes_after_each_interruption(hosts):
     assert 'login = "root"' in hosts.files("b")[1]
 
 
+@pytest.mark.extended
 def test_a_node_is_added_and_removed(hosts):
     hosts.mdcadm("a", *setup_words(hosts), "--yes")
     hosts.mdcadm("a", "-C", "/dev/md/r", "-R", "-l1", "-n2", hosts.image("m1"), hosts.image("m2"))
@@ -140,6 +142,7 @@ def test_from_one_node_to_two_and_back(hosts):
     assert "last voter" in hosts.mdcadm("b", "--remove-node", "b", "--yes", code=1)
 
 
+@pytest.mark.extended
 def test_two_sites_with_etcd_as_the_witness(hosts):
     with Etcd(hosts.base / "etcd") as etcd:
         sites = f"--sites=east={hosts.base}/images/e*,west={hosts.base}/images/w*"

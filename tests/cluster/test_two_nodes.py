@@ -38,7 +38,7 @@ class Disk:
         self.path.with_suffix(".away").rename(self.path)
 
 
-@pytest.fixture(params=["disk", "etcd"])
+@pytest.fixture(params=["disk", pytest.param("etcd", marks=pytest.mark.extended)])
 def witness(request, tmp_path):
     if request.param == "disk":
         yield Disk(tmp_path / "quorum")

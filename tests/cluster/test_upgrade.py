@@ -60,7 +60,10 @@ class MixedCluster(ProofCluster):
             assert "payload" not in daemon.text, "a message could not be decoded"
 
 
-@pytest.mark.parametrize("commit", ["bb6213a", "227e223", "fc30869"])
+OLDER = [pytest.param(commit, marks=pytest.mark.extended) for commit in ("bb6213a", "227e223")]
+
+
+@pytest.mark.parametrize("commit", [*OLDER, "fc30869"])
 def test_rolling_upgrade(tmp_path, commit):
     version, level = released.RELEASES[commit]
     old = released.install(tmp_path / "old", commit)
@@ -149,6 +152,7 @@ def assert_no_way_back(daemon, old):
     assert (daemon.state_dir / "journal").read_bytes() == journal
 
 
+@pytest.mark.extended
 def test_rolling_upgrade_from_level_3(tmp_path):
     old = released.install(tmp_path / "old", "589c7a5")
     with MixedCluster(tmp_path, default_timings=True) as cluster:

@@ -87,6 +87,7 @@ def test_confirmed_signatures_are_erased(tmp_path, capsys, option):
         assert [set(probe(str(leg))) for leg in legs] == [{"linux_raid_member"}] * 3
 
 
+@pytest.mark.extended
 def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
     with ProofCluster(tmp_path) as cluster:
         cluster.start_all()
@@ -112,6 +113,7 @@ def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
         assert [set(probe(str(leg))) for leg in legs] == [{"linux_raid_member"}] * 2
 
 
+@pytest.mark.extended
 def test_create_keeps_the_data_offset_of_old_members(tmp_path, capsys):
     with ProofCluster(tmp_path, 1) as cluster:
         cluster.start_all()

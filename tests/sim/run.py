@@ -123,7 +123,7 @@ def too_low(load: Counter[str], seeds: int) -> list[str]:
     ]
 
 
-def report(results: list[Result], real_s: float) -> None:
+def report(results: list[Result], real_s: float) -> Counter[str]:
     load: Counter[str] = Counter()
     for result in results:
         load.update(result.load)
@@ -132,12 +132,7 @@ def report(results: list[Result], real_s: float) -> None:
         f"{len(results)} seeds, {simulated_s / 3600:.2f} simulated hours in {real_s:.1f} s: "
         f"{simulated_s / real_s:.0f} times real time"
     )
-    for name, count in sorted(load.items()):
-        if not name.startswith("seen_"):
-            print(f"  {name:36} {count:>10}")
-    low = too_low(load, len(results))
-    if low:
-        print("VOID, the load was too low: " + "; ".join(low))
+    return load
 
 
 def first_seed(text: str) -> int:
@@ -151,6 +146,7 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--witness", action="store_true", help="only worlds with a witness")
     parser.add_argument("--sites", action="store_true", help="only worlds with two sites")
+    parser.add_argument("--no-floors", action="store_true", help="too few seeds to judge the load")
     parser.add_argument("--replay", type=int)
     parser.add_argument("--everything", action="store_true", help="heartbeats and ticks, too")
     parser.add_argument("--traces", metavar="SEED,...", help="print the trace hash of each")
@@ -166,7 +162,7 @@ def main(argv: list[str] | None = None) -> int:
     seeds = (step * n for n in itertools.count(args.first))
     if args.sites:
         seeds = (seed for seed in seeds if seed % SHARE and seed % hiccups.SHARE)
-    return many(list(itertools.islice(seeds, args.seeds)), args.jobs)
+    return many(list(itertools.islice(seeds, args.seeds)), args.jobs, floors=not args.no_floors)
 
 
 def replay(seed: int, *, everything: bool) -> int:
@@ -176,7 +172,7 @@ def replay(seed: int, *, everything: bool) -> int:
     return 1 if violation else 0
 
 
-def many(seeds: list[int], jobs: int) -> int:
+def many(seeds: list[int], jobs: int, *, floors: bool) -> int:
     gc.freeze()
     gc.set_threshold(100_000)  # with the default, collecting takes a fifth of the time
     began_s = time.monotonic()
@@ -188,15 +184,20 @@ def many(seeds: list[int], jobs: int) -> int:
             print(f"  replay: make sim REPLAY={result.seed}", flush=True)
         if len(results) % PROGRESS_SEEDS == 0:
             print(f"{len(results)} of {len(seeds)} seeds done", flush=True)
-    report(results, time.monotonic() - began_s)
+    load = report(results, time.monotonic() - began_s)
+    low = too_low(load, len(results)) if floors else []
+    for name, count in sorted(load.items()) if floors else ():
+        if not name.startswith("seen_"):
+            print(f"  {name:36} {count:>10}")
+    if low:
+        print("VOID, the load was too low: " + "; ".join(low))
     sample = seeds[:: max(1, len(seeds) // SAMPLE)][:SAMPLE]
     forks = unrepeatable(sample)
     if forks:
         print(f"NOT DETERMINISTIC: seeds {forks} ran differently the second time")
     bad = sum(1 for result in results if result.violation)
-    load = sum((r.load for r in results), Counter[str]())
     print(f"{bad} violations, {len(sample)} seeds run twice, {len(forks)} differed")
-    return 1 if bad or forks or too_low(load, len(results)) else 0
+    return 1 if bad or forks or low else 0
 
 
 if __name__ == "__main__":

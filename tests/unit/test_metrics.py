@@ -20,6 +20,7 @@ from mdcluster.metrics.recorder import Recorder
 from tests.cluster.harness import free_ports
 
 
+@pytest.mark.extended
 def test_every_alert_rule_fires():
     cases = Path(__file__).with_name("alerts_test.yml")
     subprocess.run(["promtool", "test", "rules", cases], check=True)

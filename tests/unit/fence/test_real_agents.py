@@ -19,6 +19,8 @@ from mdcluster.fence.provider import Confirmed, Observer
 from tests.unit.fence.test_agent import Clock, ask, why
 from tests.unit.md.port_suite import until
 
+pytestmark = pytest.mark.extended
+
 DUMMY = Path("/usr/sbin/fence_dummy")
 
 

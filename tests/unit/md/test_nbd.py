@@ -244,7 +244,7 @@ async def test_nbdinfo_sees_read_only_and_alignment(path: Path) -> None:
     assert info["block_size_minimum"] == 512
 
 
-@needs("qemu-io")
+@pytest.mark.extended
 async def test_qemu_io_reads_what_it_wrote(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:

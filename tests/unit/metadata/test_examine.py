@@ -118,7 +118,7 @@ def test_other_levels_are_read_as_mdadm_reads_them(
 @settings(
     max_examples=25,
     deadline=None,
-    suppress_health_check=[HealthCheck.function_scoped_fixture],
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(
     level=st.sampled_from([1, 10]),

@@ -225,7 +225,9 @@ def test_newest_record_of_all_rings(pair: Images) -> None:
 
 
 @settings(
-    max_examples=15, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=15,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(
     st.lists(
@@ -247,7 +249,9 @@ def test_damage_anywhere_is_explained(
 
 
 @settings(
-    max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
+    max_examples=40,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(one=SUPERBLOCKS)
 def test_any_superblock_with_a_right_checksum(pair: Images, one: Superblock) -> None:

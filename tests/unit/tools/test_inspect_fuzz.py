@@ -23,7 +23,10 @@ from tests.unit.metadata import images
 from tests.unit.tools.committed import Committed, committed
 
 VIEWS = tuple(mdcinspect.VIEWS)
-FUZZ = settings(max_examples=12, suppress_health_check=[HealthCheck.function_scoped_fixture])
+FUZZ = settings(
+    max_examples=12,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 NEAR_BYTES = 1 << 20
 INTERESTING = st.one_of(
     st.integers(4096, 4096 + 600),

@@ -17,6 +17,8 @@ from tests.cluster.harness import LIMIT_S, free_ports
 from tests.etcd import Etcd, three_members
 from tests.unit.witness.kit import check_port, read, snapshot, terms, write
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def etcd(tmp_path):
