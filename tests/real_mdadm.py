@@ -1,8 +1,10 @@
 """The mdadm of this machine, with which tests compare what ours does."""
 
+import os
 import shutil
 import subprocess
 from collections.abc import Callable
+from functools import cache
 from typing import TypeVar
 
 import pytest
@@ -21,9 +23,21 @@ def compares(test: _Test) -> _Test:
     return marked
 
 
+@cache
+def _as_root() -> tuple[str, ...]:
+    """mdadm refuses all modes but --examine to other users, even on their own files."""
+    unshare = ("unshare", "--map-root-user")
+    if os.geteuid() == 0:
+        return ()
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this mode of mdadm needs root, or a user namespace")
+    return unshare
+
+
 def run(*words: str) -> subprocess.CompletedProcess[str]:
     assert MDADM is not None
-    return subprocess.run([MDADM, *words], capture_output=True, text=True, timeout=30, check=False)
+    command = [*(() if words[0] == "--examine" else _as_root()), MDADM, *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
 
 
 def same(capsys: pytest.CaptureFixture[str], *words: str) -> str:

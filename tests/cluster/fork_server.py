@@ -63,7 +63,8 @@ def start(command):
         del words[0]
         while "=" in words[0]:
             name, _, env[name] = words.pop(0).partition("=")
-    if words[:2] != [sys.executable, "-m"]:
+    other_code = env.get("PYTHONPATH") not in (os.environ.get("PYTHONPATH"), str(REPOSITORY))
+    if other_code or words[:2] != [sys.executable, "-m"]:
         return execute(command)
     reader, writer = os.pipe()
     request = json.dumps({"argv": words[2:], "env": env, "cwd": os.getcwd()}).encode()
@@ -101,7 +102,10 @@ def _server():
 def _serve(connection):
     """Returns a request in each new daemon. The server itself exits in here."""
     while True:
-        request, descriptors, _, _ = socket.recv_fds(connection, MESSAGE_MAX_BYTES, 1)
+        try:
+            request, descriptors, _, _ = socket.recv_fds(connection, MESSAGE_MAX_BYTES, 1)
+        except KeyboardInterrupt:
+            sys.exit()
         if not request:
             sys.exit()
         reader, writer = os.pipe()

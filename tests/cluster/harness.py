@@ -19,6 +19,7 @@ import subprocess
 import sys
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -29,7 +30,7 @@ from mdcluster.config.keystore import keygen
 from mdcluster.control.client import Client
 from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
-from mdcluster.control.verbs import Args, NoArgs, Verb
+from mdcluster.control.verbs import Args, NoArgs, NodeArgs, Verb
 from tests.agreement import agreed_writer
 from tests.cluster import fork_server
 from tests.timings import with_short_timings
@@ -311,6 +312,14 @@ class Cluster:
                 logs = "\n".join(daemon.log() for daemon in self.daemons.values())
                 raise TooLongError(f"no writer that all agree on\n{logs}")
             self._any_news(end_s)
+
+    def raise_term(self, by: int) -> None:
+        """Transfer the writer role so many times."""
+        for _ in range(by):
+            old = self.writer()
+            new = next(daemon for daemon in self.living if daemon is not old)
+            new.ask(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), new.name))
+            self.writer(not_=old.name)
 
     def _agreed_writer(self) -> Daemon | None:
         """Who says so itself, with all others that answer agreeing."""

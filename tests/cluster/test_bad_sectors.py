@@ -5,9 +5,9 @@ import os
 import pytest
 
 from tests.cluster.images import data_area, superblock
+from tests.cluster.pattern_io import pattern_io
 from tests.cluster.test_fork import run
 from tests.cluster.test_health import admin  # noqa: F401
-from tests.cluster.test_used_disks import qemu_io
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.cluster
@@ -31,8 +31,8 @@ def spoil(admin, leg, mib):
 
 def assert_only_the_first_page_fails(cluster, mib):
     for daemon in cluster.living:
-        assert not qemu_io(cluster, f"read {mib}M 4k", daemon.name)
-        assert qemu_io(cluster, f"read -P 7 {mib * 1024 + 4}k 1020k", daemon.name)
+        assert not pattern_io(cluster, f"read {mib}M 4k", daemon.name)
+        assert pattern_io(cluster, f"read -P 7 {mib * 1024 + 4}k 1020k", daemon.name)
 
 
 def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
@@ -73,7 +73,7 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(admin):
     cluster.until_running("r", "abc")
     assert_only_the_first_page_fails(cluster, 2)
 
-    assert qemu_io(cluster, "write -P 7 2M 4k", "b")
+    assert pattern_io(cluster, "write -P 7 2M 4k", "b")
     admin.verify(*"abc")
     admin.until_all_show("healthy")
 
@@ -102,10 +102,10 @@ def test_a_write_to_a_full_pool_fails_alone(admin):
     for leg in admin.legs[:2]:
         mark(admin, f"full-{leg.name}").write_text(str(superblock(leg).data_offset_sectors + 8192))
     for node in "bca":
-        assert not qemu_io(admin.cluster, "write 5M 4k", node)
+        assert not pattern_io(admin.cluster, "write 5M 4k", node)
     admin.until_all_show("degraded")
     assert all("No space left on device" in admin(node, "--why") for node in "abc")
-    assert all(qemu_io(admin.cluster, "write -P 7 0 64k", node) for node in "abc")
+    assert all(pattern_io(admin.cluster, "write -P 7 0 64k", node) for node in "abc")
     admin.verify(*"abc")
 
 
@@ -121,8 +121,8 @@ def test_enlarged_disks_are_used_beyond_the_reach_of_the_bitmap(admin):
     admin("b", "--grow", "r", "--size=max")
     detail = cluster.until_in_sync("r")
     assert detail.size_sectors > 150 * 2048 and detail.bitmap.chunk_sectors == 16
-    cluster.until(lambda: qemu_io(cluster, "write -P 9 150M 4k", "c"), "the new size is shown")
-    assert qemu_io(cluster, "read -P 9 150M 4k", "a")
+    cluster.until(lambda: pattern_io(cluster, "write -P 9 150M 4k", "c"), "the new size is shown")
+    assert pattern_io(cluster, "read -P 9 150M 4k", "a")
     cluster.stop_array("r")
     admin("a", "--assemble", "r")
     admin.verify(*"abc")
@@ -133,13 +133,13 @@ def test_a_re_add_saves_what_it_overwrites(admin):
     cluster, legs = admin.cluster, admin.legs
     admin.create()
     admin("b", "r", "--fail", legs[1])
-    assert qemu_io(cluster, "write -P 7 0 4M")
+    assert pattern_io(cluster, "write -P 7 0 4M")
     spoil(admin, 0, 2)
     admin("b", "r", "--re-add", legs[1])
     cluster.until_in_sync("r")
     assert_only_the_first_page_fails(cluster, 2)
     (saved,) = (cluster.writer().state_dir / "overwritten").iterdir()
     assert saved.name.startswith("r.4096.") and saved.read_bytes() == b"\7" * 4096
-    assert qemu_io(cluster, f"write -s {saved} 2M 4k", "c")
+    assert pattern_io(cluster, f"write -s {saved} 2M 4k", "c")
     admin.verify(*"abc")
     admin.until_all_show("healthy")

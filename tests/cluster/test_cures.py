@@ -16,11 +16,11 @@ import pytest
 
 from tests.cluster.harness import LIMIT_S, free_ports
 from tests.cluster.images import superblock
+from tests.cluster.pattern_io import pattern_io
 from tests.cluster.test_bad_sectors import mark, spoil
 from tests.cluster.test_fork import run
 from tests.cluster.test_health import admin  # noqa: F401
 from tests.cluster.test_two_nodes import Disk
-from tests.cluster.test_used_disks import qemu_io
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.cluster
@@ -212,7 +212,7 @@ def a_node_is_silent(admin):
         shutil.rmtree(admin.cluster.base / "lock")  # nothing will prove that it has ended
         silent.kill()
         admin.cure(other.name, "fencing")
-    assert qemu_io(admin.cluster, "write -P 7 0 64k", writer.name)
+    assert pattern_io(admin.cluster, "write -P 7 0 64k", writer.name)
     silent.start()
     admin.cure(other.name, "degraded")
 
@@ -249,6 +249,7 @@ def state_directories_are_outdated_or_lost(admin):
         daemon.kill()
         shutil.copytree(daemon.state_dir, daemon.base / "backup")
     cluster.start_all()
+    cluster.raise_term(by=5)  # more than the restored nodes may spend on elections
     for change in ("--add", "--remove") * 2:
         admin("a", "r", change, admin.legs[2])
     for daemon in cluster.living:
@@ -297,22 +298,22 @@ def the_last_copy_is_bad(admin):
     pools = [mark(admin, f"full-{leg.name}") for leg in admin.legs[:2]]
     for pool in pools:
         pool.write_text(str(start + 8192))
-    assert not qemu_io(cluster, "write 5M 4k", "c")
+    assert not pattern_io(cluster, "write 5M 4k", "c")
     until_causes(admin, "a", "io_error")
     for pool in pools:
         pool.unlink()
     admin.cure("a", "degraded")
     cluster.until_in_sync("r")
-    assert qemu_io(cluster, "write -P 9 5M 4k", "c") and qemu_io(cluster, "read -P 9 5M 4k")
+    assert pattern_io(cluster, "write -P 9 5M 4k", "c") and pattern_io(cluster, "read -P 9 5M 4k")
     cluster["c"].stop()  # it would report the error for a minute
     cluster["c"].start()
     healed(admin)
 
     for leg in range(2):
         spoil(admin, leg, 2)
-    assert not qemu_io(cluster, "read 2M 4k")
+    assert not pattern_io(cluster, "read 2M 4k")
     until_causes(admin, "b", "unreadable")
-    assert qemu_io(cluster, "write -P 7 2M 4k", "b")
+    assert pattern_io(cluster, "write -P 7 2M 4k", "b")
 
 
 @cures("member", "runner", "A member is missing", "An array does not start")
@@ -339,7 +340,7 @@ def a_node_has_left(admin):
     daemon = roles(admin)[1]
     for restart in (False, True):
         with fault(daemon, "eio-m1"):
-            qemu_io(admin.cluster, "write -P 7 0 4k", daemon.name)
+            pattern_io(admin.cluster, "write -P 7 0 4k", daemon.name)
             until_causes(admin, daemon.name, "left")
         if restart:
             daemon.stop()

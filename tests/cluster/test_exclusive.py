@@ -6,10 +6,10 @@ import pytest
 
 from tests.blocks import BLOCK_BYTES, spread
 from tests.cluster.images import assert_holds, assert_identical, superblock
+from tests.cluster.pattern_io import pattern_io
 from tests.cluster.proof import FAST, PACED, ProofCluster
 from tests.cluster.test_adoption import done, mdcadm
 from tests.cluster.test_per_node import noisy_images, serving
-from tests.cluster.test_used_disks import qemu_io
 from tests.cluster.workload import Workload
 from tests.nbd_client import NbdClient
 
@@ -100,7 +100,7 @@ def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
         cluster.start_all()
         *legs, new = [cluster.image(f"m{leg}", 37) for leg in range(3)]
         create(cluster, "a", "r", legs, "--exclusive", "--assume-clean")
-        assert qemu_io(cluster, "write -P 7 0 24M")
+        assert pattern_io(cluster, "write -P 7 0 24M")
         cluster.until(lambda: mdcadm(cluster, "a", "--deactivate", "r").returncode == 0, "closed")
         done(mdcadm(cluster, "b", "r", "--fail", str(legs[1]), "--add", str(new)))
         writer = cluster.until_synced_to("r", 4096)
@@ -124,7 +124,7 @@ def test_without_an_owner_it_recovers_and_is_checked(tmp_path):
             assert f"runs on: no node -> {node}" in plan.stdout, plan
         assert "stopped" in refusal(cluster, "a", "--readonly", "r")
         done(mdcadm(cluster, other, "--activate", "r"))
-        assert qemu_io(cluster, "read -P 7 0 24M", other)
+        assert pattern_io(cluster, "read -P 7 0 24M", other)
         assert_identical([legs[0], new])
 
 

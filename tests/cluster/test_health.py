@@ -8,9 +8,9 @@ import socket
 
 import pytest
 
+from tests.cluster.pattern_io import pattern_io
 from tests.cluster.proof import ProofCluster
 from tests.cluster.test_dry_run import Said
-from tests.cluster.test_used_disks import qemu_io
 
 pytestmark = pytest.mark.cluster
 
@@ -30,7 +30,7 @@ class Admin:
     def create(self, *options):
         self.cluster.start_all()
         self("a", "-CR", "r", "-l1", "-n2", "--assume-clean", *options, *self.legs[:2])
-        assert qemu_io(self.cluster, "write -P 7 0 4M")
+        assert pattern_io(self.cluster, "write -P 7 0 4M")
 
     def _shows(self, node, health):
         def code(*words):
@@ -65,7 +65,7 @@ class Admin:
 
     def verify(self, *nodes):
         self.cluster.until_running("r", nodes)
-        assert all(qemu_io(self.cluster, "read -P 7 0 4M", node) for node in nodes)
+        assert all(pattern_io(self.cluster, "read -P 7 0 4M", node) for node in nodes)
 
 
 @pytest.fixture
@@ -160,7 +160,7 @@ def test_a_cleanly_stopped_node_needs_no_fencing(admin, one_command):
     for name in "ab":
         cluster[name].start()
     admin.verify(*"ab")
-    assert qemu_io(cluster, "write -P 7 0 4k")
+    assert pattern_io(cluster, "write -P 7 0 4k")
     assert "c: does not answer" in admin("a", "--cluster", "--test", code=1)
     assert all(line["event"] != "node_fenced" for d in cluster.living for line in d.lines)
     cluster["c"].start()

@@ -9,6 +9,7 @@ import pytest
 
 from mdcluster.members.signatures import probe
 from mdcluster.metadata.scan import read_member
+from tests.cluster.pattern_io import pattern_io
 from tests.cluster.proof import ProofCluster
 from tests.cluster.test_create_over import runner
 
@@ -45,14 +46,6 @@ def write_gpt(path):
     put(path, (SECTORS - 33) * 512, ENTRIES + gpt_header(SECTORS - 1, 1, SECTORS - 33))
 
 
-def qemu_io(cluster, command, node="a"):
-    uri = f"nbd+unix:///r?socket={cluster.proof(node).nbd('r')}"
-    done = subprocess.run(
-        ["qemu-io", "-f", "raw", "-c", command, uri], capture_output=True, check=False
-    )
-    return done.returncode == 0
-
-
 def kill_writer_at_superblock(cluster, *words):
     writer = cluster.proof(cluster.writer().name)
     other = next(daemon for daemon in cluster.living if daemon is not writer)
@@ -87,14 +80,13 @@ def test_confirmed_signatures_are_erased(tmp_path, capsys, option):
         assert [set(probe(str(leg))) for leg in legs] == [{"linux_raid_member"}] * 3
 
 
-@pytest.mark.extended
 def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
     with ProofCluster(tmp_path) as cluster:
         cluster.start_all()
         mdcadm = runner(cluster, capsys)
         legs = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
         mdcadm("-CR", "r", "-l1", "-n2", "--assume-clean", *legs)
-        assert qemu_io(cluster, "write -P 7 0 4M")
+        assert pattern_io(cluster, "write -P 7 0 4M")
         cluster.stop_array("r")
         for daemon in cluster.living:
             daemon.stop()
@@ -109,11 +101,10 @@ def test_overwritten_superblocks_are_rewritten_only_by_force(tmp_path, capsys):
         kill_writer_at_superblock(cluster, "--assemble", "--force", "r", *legs)
         cluster.until_running("r", cluster.daemons)
         assert [m.state for m in cluster.until_in_sync("r").members] == ["in_sync"] * 2
-        assert all(qemu_io(cluster, "read -P 7 0 4M", node) for node in cluster.daemons)
+        assert all(pattern_io(cluster, "read -P 7 0 4M", node) for node in cluster.daemons)
         assert [set(probe(str(leg))) for leg in legs] == [{"linux_raid_member"}] * 2
 
 
-@pytest.mark.extended
 def test_create_keeps_the_data_offset_of_old_members(tmp_path, capsys):
     with ProofCluster(tmp_path, 1) as cluster:
         cluster.start_all()
@@ -122,11 +113,11 @@ def test_create_keeps_the_data_offset_of_old_members(tmp_path, capsys):
         create = "-CR", "r", "-l1", "-n2", "--assume-clean"
         assert "at least 808K" in mdcadm(*create, "--data-offset=512K", *legs[:2], code=1)
         mdcadm(*create, "--data-offset=1M", *legs[:2])
-        assert qemu_io(cluster, "write -P 7 0 15M")
+        assert pattern_io(cluster, "write -P 7 0 15M")
         cluster.stop_array("r")
 
         mdcadm(*create, legs[1], "missing", "--uuid", "1" * 32, code=0)
-        assert qemu_io(cluster, "read -P 7 0 15M")
+        assert pattern_io(cluster, "read -P 7 0 15M")
         mdcadm("r", "--add", legs[2])
         cluster.until_in_sync("r")
         assert read_member(str(legs[2])).superblock.data_offset_sectors == 2048

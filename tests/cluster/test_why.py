@@ -50,6 +50,7 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
             daemon.stop()
             shutil.copytree(daemon.state_dir, daemon.base / "old")
         cluster.start_all()
+        cluster.raise_term(by=5)  # more than the restored nodes may spend on elections
         for change in ("--add", "--remove") * 2:
             assert mdcadm(cluster["a"], "r", change, str(images[2])).code == 0
         for daemon in cluster.daemons.values():

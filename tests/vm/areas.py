@@ -1,5 +1,6 @@
 """The areas of `make vm AREA=...`, and the test of each that `make vm-core` runs."""
 
+import re
 from typing import NamedTuple
 
 
@@ -68,6 +69,17 @@ AREAS = {
 }
 AREA_OF = {f"test_{file}.py": name for name, area in AREAS.items() for file in area.files.split()}
 CORE = {area.core for area in AREAS.values()}
+
+
+def is_core(item, *, any_kernel):
+    """any_kernel: the run has chosen a kernel, which takes the place of the one named here."""
+    if not any_kernel:
+        return name_of(item) in CORE
+    return _without_kernel(name_of(item)) in map(_without_kernel, CORE)
+
+
+def _without_kernel(name):
+    return re.sub(r"\[[\d.+]+", "[", name)
 
 
 def name_of(item):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.vm import smoke
-from tests.vm.areas import AREA_OF, AREAS, CORE, name_of
+from tests.vm.areas import AREA_OF, AREAS, is_core
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.cluster.installed import Hosts
 from tests.vm.cluster.proof import Proof
@@ -86,7 +86,7 @@ def pytest_collection_modifyitems(
         if HERE in item.path.parents:
             item.add_marker(pytest.mark.vm)
             _mark_if_small(item)
-            if name_of(item) in CORE:
+            if is_core(item, any_kernel=bool(CHOSEN)):
                 item.add_marker(pytest.mark.core)
             if missing:
                 item.add_marker(pytest.mark.skip(reason=f"{PROGRAM} is missing: make vm-tools"))

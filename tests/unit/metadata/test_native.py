@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import shutil
 import struct
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
@@ -17,6 +15,7 @@ from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import UnsupportedError
 from mdcluster.metadata.native import Beside, check_features, read_beside
 from tests import plain
+from tests.real_mdadm import compares, run
 
 
 def beside(path: str, superblock: sb.Superblock) -> Beside:
@@ -96,16 +95,15 @@ def test_features_that_cannot_be_adopted(tmp_path: Path, bit: int) -> None:
         check_features(one, "/dev/x", guarded=True)
 
 
+@compares
 def test_mdadm_reads_the_images_so(tmp_path: Path) -> None:
     """The oracle: these are what stock tools take for an array with bitmap and log."""
-    if shutil.which("mdadm") is None:
-        pytest.skip("mdadm is not installed")
     array = plain.plain_array(tmp_path)
     plain.write_bitmap(array.paths[0], array.superblocks[0], b"\x07")
     alone = tmp_path / "bitmap"  # mdadm takes a file for a bitmap file, not for a member
     alone.write_bytes(Path(array.paths[0]).read_bytes()[8192 : 8192 + 4096])
     said = [
-        subprocess.run(["mdadm", *words], capture_output=True, text=True, check=False).stdout
+        run(*words).stdout
         for words in (("--examine", array.paths[0]), ("--examine-bitmap", str(alone)))
     ]
     assert "Internal Bitmap : 8 sectors from superblock" in said[0]

@@ -1,0 +1,34 @@
+"""One read or write of the array `r`, in the words of qemu-io, which `make test` does not need."""
+
+import asyncio
+import re
+from pathlib import Path
+
+from tests.cluster.workload import ANSWER_MAX_S
+from tests.nbd_client import NbdClient, NbdConnectError, NbdDisconnectedError, NbdRequestError
+
+COMMAND = re.compile(r"(read|write)(?: -P (\d+)| -s (\S+))? (\d+[kM]?) (\d+[kM]?)")
+UNITS = {"k": 1 << 10, "M": 1 << 20}
+
+
+def pattern_io(cluster, command, node="a"):
+    """Whether `read|write [-P BYTE | -s FILE] OFFSET LENGTH` succeeds, and reads that pattern."""
+    verb, byte, source, *sizes = COMMAND.fullmatch(command).groups()
+    offset_bytes, length_bytes = (int(s.rstrip("kM")) * UNITS.get(s[-1], 1) for s in sizes)
+    data = Path(source).read_bytes() if source else bytes([int(byte or 0xCD)]) * length_bytes
+    assert len(data) == length_bytes
+
+    async def run():
+        socket = cluster[node].base / "run/nbd/r.sock"
+        async with await NbdClient.connect(socket, "r", timeout_s=ANSWER_MAX_S) as client:
+            if verb == "read":
+                found = await client.read(offset_bytes, length_bytes)
+                return byte is None or bytes(found) == data
+            await client.write(offset_bytes, data, fua=True)
+            await client.flush()
+            return True
+
+    try:
+        return asyncio.run(asyncio.wait_for(run(), ANSWER_MAX_S))
+    except (NbdConnectError, NbdDisconnectedError, NbdRequestError):
+        return False
