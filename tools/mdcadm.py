@@ -43,6 +43,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     ready_streams()
     words = list(sys.argv[1:] if argv is None else argv)
     output = Output(sys.stdout, sys.stderr)
+    report = sys.unraisablehook
+    sys.unraisablehook = lambda dropped: _raise_again(dropped.exc_value) or report(dropped)
     try:
         code = _run(words, output)
         sys.stdout.flush()
@@ -58,7 +60,24 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         output.error("interrupted; the daemon may still complete the request")
         return EXIT_INTERRUPTED
+    finally:
+        sys.unraisablehook = report
     return code
+
+
+def _raise_again(error: BaseException | None) -> bool:
+    """Python drops an exception that a signal handler raises inside a finalizer, and the command
+    would run on. An alarm raises it again once the finalizer has ended."""
+    if not isinstance(error, KeyboardInterrupt | SystemExit):
+        return False
+    import signal  # noqa: PLC0415  most commands never need it
+
+    def on_alarm(*_: object) -> None:
+        raise error
+
+    signal.signal(signal.SIGALRM, on_alarm)
+    signal.setitimer(signal.ITIMER_REAL, 0.01)
+    return True
 
 
 def _run(words: list[str], output: Output) -> int:

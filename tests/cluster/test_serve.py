@@ -61,7 +61,10 @@ class Server:
         if self.process.returncode != -signal.SIGKILL:
             self.process.terminate()
             self.process.send_signal(signal.SIGCONT)
-            assert self.process.wait(LIMIT_S) == 0
+            try:
+                assert self.process.wait(LIMIT_S) == 0
+            finally:
+                self.process.kill()
 
     @contextmanager
     def child(self):
