@@ -12,12 +12,15 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
+    # Some tests compare our output with that of Debian 12's mdadm.
+    container:
+      image: debian:12
+      options: --init
     steps:
+      - run: apt-get update -qq && apt-get install -qq -y git make procps python3-venv xz-utils
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the upgrade tests install earlier releases from the history
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.11"
-      - run: sudo make tools
-      - run: make test
+      - run: make tools
+      - run: useradd --create-home tester && chown -R tester .
+      - run: runuser -u tester -- make test
