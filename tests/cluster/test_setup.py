@@ -160,4 +160,5 @@ def test_two_sites_with_etcd_as_the_witness(hosts):
 
         assert status()["witness"]["kind"] == "etcd"
         wait_for(lambda: status()["writer"] == "a")  # b may win the first election
+        wait_for(lambda: status()["quorum"]["alive"] == 3)  # b has seen the new writer in etcd
         assert "a was fenced after" in hosts.mdcadm("b", "--fence-drill", "a")
