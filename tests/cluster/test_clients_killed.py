@@ -58,6 +58,7 @@ def done(daemon: Daemon, *words: str) -> float:
     return time.monotonic() - began_s
 
 
+@pytest.mark.extended
 def test_all_or_nothing_at_any_moment(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     with ProofCluster(tmp_path, settings=FAST) as cluster:

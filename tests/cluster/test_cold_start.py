@@ -87,7 +87,10 @@ class Story:
         assert [member.state for member in in_sync.members] == ["in_sync"] * 3
 
 
-@pytest.mark.parametrize("case", CASES, ids=str)
+MORE_CASES = [pytest.param(case, marks=pytest.mark.extended) for case in CASES[:-2]]
+
+
+@pytest.mark.parametrize("case", [*MORE_CASES, *CASES[-2:]], ids=str)
 def test_never_served_from_the_stale_member(tmp_path: Path, case: Case) -> None:
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()

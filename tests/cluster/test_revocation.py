@@ -98,6 +98,7 @@ def test_a_deleted_line_removes_one_of_two(cluster):
     cluster.until(lambda: cluster.detail("r", trusted).running == (trusted.name,), "it has left")
 
 
+@pytest.mark.extended
 def test_a_writer_that_keeps_its_role_is_revoked_only_by_force(cluster, capsys):
     revoked, trusted = cluster.roles()
     (revoked.faults / "cut").touch()  # its links stay up, but no request reaches the writer

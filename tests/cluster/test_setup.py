@@ -31,6 +31,7 @@ def nodes(hosts, on):
     return {node["name"] for node in status["nodes"] if node["alive"]}
 
 
+@pytest.mark.extended
 def test_setup_changes_nothing_unasked(hosts):
     words = setup_words(hosts)
     plan = hosts.mdcadm("a", *words, "--dry-run")
@@ -111,6 +112,7 @@ def test_a_node_is_added_and_removed(hosts):
     assert nodes(hosts, "c") == set("abc")
 
 
+@pytest.mark.extended
 def test_a_dead_node_is_removed_only_after_it_is_fenced(hosts):
     agent = hosts.base / "bin/fence_process"
     fence = f"[fence]\norder = ['agent']\nagent = {{ command = '{agent}', settle_ms = 0 }}\n"

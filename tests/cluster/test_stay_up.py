@@ -52,6 +52,7 @@ def test_slow_journals_elect_a_writer_and_are_named(tmp_path):
             assert str(daemon.state_dir / "journal") in named[daemon.name]
 
 
+@pytest.mark.extended
 def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
     """MDCLUSTER_TEST_NODES=16 runs the large case, which takes minutes."""
     nodes = int(os.environ.get("MDCLUSTER_TEST_NODES", "3"))

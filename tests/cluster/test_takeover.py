@@ -28,7 +28,9 @@ WINDOW_S = 0.06
 """How long a window and the pause behind it take."""
 
 
-@pytest.mark.parametrize("settings", [PACED, FAST], ids=["paced", "full speed"])
+@pytest.mark.parametrize(
+    "settings", [pytest.param(PACED, marks=pytest.mark.extended), FAST], ids=["paced", "full speed"]
+)
 def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
     """Four times each: windows apart, and windows that overlap."""
     rng = random.Random(settings)

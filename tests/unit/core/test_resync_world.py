@@ -541,6 +541,7 @@ def start_of(kind: SyncKind, level: int) -> ArrayState:
     speed_kib=st.sampled_from([0, 0, 40_000]),
     chunk=st.sampled_from([MIB, 16 * MIB]),
 )
+@pytest.mark.extended
 def test_no_world_breaks_a_pass(
     kind: SyncKind, level: int, seed: int, speed_kib: int, chunk: int
 ) -> None:

@@ -74,6 +74,7 @@ def test_random_bytes(
     view=st.sampled_from(VIEWS),
     flips=st.lists(st.tuples(INTERESTING, st.integers(0, 7)), min_size=1, max_size=20),
 )
+@pytest.mark.extended
 def test_flipped_bits(
     view: str,
     flips: list[tuple[int, int]],
@@ -101,6 +102,7 @@ NUMBERS = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
     field=st.sampled_from(sorted(sb.Superblock.__dataclass_fields__)),
     number=NUMBERS,
 )
+@pytest.mark.extended
 def test_any_number_in_a_sealed_superblock(
     view: str, field: str, number: int, array: Committed, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -124,6 +126,7 @@ def test_any_number_in_a_sealed_superblock(
     payload=st.binary(max_size=400),
     term=st.integers(0, (1 << 64) - 1),
 )
+@pytest.mark.extended
 def test_any_state_in_a_sealed_record(
     view: str,
     payload: bytes,
@@ -165,6 +168,7 @@ def limited() -> None:
 
 
 @pytest.mark.parametrize("view", VIEWS)
+@pytest.mark.extended
 def test_the_largest_area_stays_in_bounds(view: str, tmp_path: Path) -> None:
     """In half a GiB of address space, the interpreter and its libraries included."""
     path = full_area(tmp_path / "full.img")
