@@ -296,10 +296,18 @@ class Cluster:
         return path
 
     def start_all(self) -> None:
-        """Start every node and wait for their first writer."""
+        """Start every node, and wait until they have a writer and have stored the bootstrap."""
         for daemon in self.daemons.values():
             daemon.start()
-        self.writer()
+        cluster_uuid = self.writer().status().uuid.encode()
+        end_s = time.monotonic() + LIMIT_S
+        for daemon in self.living:
+            # A daemon reports an entry before it is durable. It may have its own mounts.
+            journal = Path(f"/proc/{daemon.pid}/root{daemon.state_dir.absolute()}/journal")
+            while cluster_uuid not in journal.read_bytes():
+                if time.monotonic() > end_s:
+                    raise TooLongError(f"{daemon.name} has not stored the cluster\n{daemon.log()}")
+                self._any_news(end_s)
 
     def writer(self, limit_s: float = LIMIT_S, *, not_: str = "") -> Daemon:
         """The writer under whose lease every other living node is; not the one named `not_`."""

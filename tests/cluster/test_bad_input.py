@@ -381,7 +381,8 @@ def test_a_word_like_md5_is_the_array_of_that_number_or_of_that_name(tmp_path: P
 def copy_of(cluster: Cluster, original: Daemon) -> Daemon:
     """A daemon `z` at a port of its own with the original's state directory, copied."""
     copy = cluster._daemon("z", free_ports(1)[0])
-    shutil.copytree(original.state_dir, copy.state_dir)
+    # The daemon runs on, so its temporary files come and go.
+    shutil.copytree(original.state_dir, copy.state_dir, ignore=shutil.ignore_patterns(".*.new"))
     cluster.daemons["z"] = copy
     cluster.write_clusterips()
     return copy
