@@ -117,11 +117,11 @@ class ProofCluster(Cluster):
     def sockets(self, array: str, names: Iterable[str] = ()) -> dict[str, Path]:
         return {name: self.proof(name).nbd(array) for name in names or self.daemons}
 
-    def create(self, name: str, images: Iterable[Path], raid_disks: int = 2) -> ArrayDetail:
+    def create(self, name, images, raid_disks=2, **options):
         """A raid1 on all living nodes, its first resync about to begin."""
         paths = tuple(str(image) for image in images)
         spares = len(paths) - raid_disks
-        args = CreateArgs(str(uuid.uuid4()), name, 1, raid_disks, paths, spares)
+        args = CreateArgs(str(uuid.uuid4()), name, 1, raid_disks, paths, spares, **options)
         self.living[0].ask(Verb.CREATE, args)
         self.until_running(name, [daemon.name for daemon in self.living])
         return self.detail(name)

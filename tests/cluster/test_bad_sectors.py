@@ -103,6 +103,8 @@ def test_a_write_to_a_full_pool_fails_alone(admin):
         mark(admin, f"full-{leg.name}").write_text(str(superblock(leg).data_offset_sectors + 8192))
     for node in "bca":
         assert not pattern_io(admin.cluster, "write 5M 4k", node)
+        # A node that drops the other member before it has applied this failure leaves the array.
+        admin.cluster.until(lambda: all("faulty" in admin(n, "-D", "r") for n in "abc"), "applied")
     admin.until_all_show("degraded")
     assert all("No space left on device" in admin(node, "--why") for node in "abc")
     assert all(pattern_io(admin.cluster, "write -P 7 0 64k", node) for node in "abc")

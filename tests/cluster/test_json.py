@@ -64,9 +64,8 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = {name: str(cluster.image(name, 16)) for name in "ABC"}
-        events = subprocess.Popen(
-            mdcadm(cluster.writer(), ["--events"]), stdout=subprocess.PIPE, text=True
-        )
+        source = cluster.writer()
+        events = subprocess.Popen(mdcadm(source, ["--events"]), stdout=subprocess.PIPE, text=True)
         assert events.stdout is not None
         told = [json.loads(events.stdout.readline())]
         nodes = cycle(cluster.living)
@@ -87,8 +86,7 @@ def test_every_document_fits_its_schema(tmp_path: Path) -> None:
                 line,
                 done.stderr,
             )
-        follower = next(d for d in cluster.living if d is not cluster.writer())
-        follower.kill()
+        next(daemon for daemon in cluster.living if daemon is not source).kill()
         while told[-1]["event"] != "node_down":
             told.append(json.loads(events.stdout.readline()))
         events.terminate()

@@ -21,11 +21,11 @@ IMAGE_MIB = 13
 NAMES = ("a", "b", "c")
 
 
-def started(cluster: ProofCluster) -> tuple[list[Path], int]:
+def started(cluster: ProofCluster, **options: bool) -> tuple[list[Path], int]:
     """Two images and the size of the array r over them, in sync; its size in sectors."""
     cluster.start_all()
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
-    size = cluster.create("r", images).size_sectors
+    size = cluster.create("r", images, **options).size_sectors
     cluster.until_in_sync("r")
     return images, size
 
@@ -101,7 +101,7 @@ def test_a_member_is_replaced_by_another(tmp_path: Path) -> None:
 @pytest.mark.parametrize("removed", [False, True], ids=["faulty", "removed"])
 def test_a_member_that_comes_back_gets_what_it_missed(tmp_path: Path, removed: bool) -> None:
     with ProofCluster(tmp_path, settings=FAST) as cluster:
-        images, size = started(cluster)
+        images, size = started(cluster, assume_clean=True)  # a resync leaves bits for a while
         since = marks(map(cluster.proof, NAMES))
         blocks = spread(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))  # the first eighth
         with Workload(cluster.sockets("r"), blocks) as load:
