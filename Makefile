@@ -19,7 +19,7 @@ export PATH := $(PATH):/usr/sbin:/sbin
 
 .DEFAULT_GOAL := help
 .PHONY: check vm-core test-extended extended extended-tools
-.PHONY: help demo test lint unit scenarios planted cluster walk sim bench plot fuzz tools clean
+.PHONY: help demo test lint unit scenarios planted cluster walk copy-walk sim bench plot fuzz tools clean
 .PHONY: generated vm vm-smoke vm-soak vm-tools lab install install-host uninstall vm-bench
 
 help: ## this list
@@ -38,7 +38,7 @@ test: tools check ## also the unit tests and real daemons; no root, QEMU or serv
 # Fewer than `make sim` and `make walk`, so that CI takes under 25 minutes on two cores.
 test-extended: SEEDS := 600
 test-extended: WALK_S := 60
-test-extended: extended-tools sim planted extended walk $(or $(VM),vm-smoke) ## what CI runs after `make test` (VM=vm: all guests)
+test-extended: extended-tools sim planted extended walk copy-walk $(or $(VM),vm-smoke) ## what CI runs after `make test` (VM=vm: all guests)
 
 extended: $(READY)
 	$(UNIT) -m extended
@@ -83,6 +83,9 @@ cluster: extended-tools $(READY) ## real daemons, real sockets, real files
 
 walk: $(READY) ## WALK_S=1200 seconds of random commands and faults on real daemons (WALK_SEED=n: again)
 	$(BIN)/python -m tests.walk --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
+
+copy-walk: $(READY) ## the same with damaged disks and mistakes: no block may lose its last good copy
+	$(BIN)/python -m tests.walk.copies --seconds $(WALK_S) $(if $(WALK_SEED),--seed $(WALK_SEED))
 
 sim: $(READY) ## SEEDS=N simulated clusters, or REPLAY=seed to see one in words
 	$(BIN)/python -m tests.sim.run $(if $(REPLAY),--replay $(REPLAY),--seeds $(SEEDS))

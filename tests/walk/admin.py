@@ -29,7 +29,7 @@ class Command(threading.Thread):
         words = " ".join(f"{key}={value}" for key, value in args.items())
         super().__init__(name=admin.brief(f"{node}: {verb} {words}"), daemon=True)
         self.verb, self.args = verb, args
-        self.outcome = self.code = self.waiting = ""
+        self.outcome = self.code = self.text = self.waiting = ""
         self._admin, self._node = admin, node
 
     def run(self):
@@ -46,7 +46,7 @@ class Command(threading.Thread):
         admin.report.log(
             f"    {self._node}: {self.verb} -> {outcome} {self.code} {admin.brief(text)}"
         )
-        self.outcome = outcome
+        self.text, self.outcome = text, outcome
 
     def _progress(self, reply):
         self.waiting = reply.text

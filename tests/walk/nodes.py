@@ -52,13 +52,12 @@ def _listens(path):
 
 
 class Nodes(Cluster):
-    def __init__(self, base, topology, report):
+    def __init__(self, base, topology, report, settings=SETTINGS, default_timings=True):
         self.topology, self._report = topology, report
         self._ports = _ports()
         self.started = set()
         self.frozen = set()
         self.replaced = ""  # the voter that lost its state directory, until it is admitted
-        settings = SETTINGS
         if topology.witness:
             disk = base / "quorum"
             with disk.open("xb") as file:
@@ -66,7 +65,7 @@ class Nodes(Cluster):
             initialize(str(disk))
             settings += f"[quorum]\ndisk = '{disk}'\n"
         count = len(topology.voters + topology.spectators)
-        super().__init__(base, count, settings=settings, default_timings=True)
+        super().__init__(base, count, settings=settings, default_timings=default_timings)
 
     def _daemon(self, name, port):
         return super()._daemon(name, next(self._ports))

@@ -1,0 +1,115 @@
+"""Run the copy walk. Exit code 0: passed; 1: a violation; 2: void, because it did too little."""
+
+import argparse
+import multiprocessing
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+from tests import released
+from tests.cluster.harness import TooLongError
+from tests.walk.copies.checks import check_all
+from tests.walk.copies.rig import Rig
+from tests.walk.copies.steps import WEIGHTS, Steps
+from tests.walk.report import Report, Violation
+
+ROUND_STEPS = 60
+STEPS_PER_MINUTE = 20
+EVERY_STEP_S = 600
+"""A walk of this length must have taken every kind of step."""
+
+
+def arguments():
+    parser = argparse.ArgumentParser(prog="python -m tests.walk.copies", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**8))
+    parser.add_argument("--clusters", type=int, default=4, help="how many walk side by side")
+    parser.add_argument("--release", choices=released.RELEASES, help="run its daemons instead")
+    steps = [step.__name__ for step in WEIGHTS]
+    parser.add_argument("--without", nargs="+", choices=steps, default=(), metavar="STEP")
+    return parser.parse_args()
+
+
+def walk_round(folder, seed, report, end_s, python):
+    with Rig(folder, report, python) as rig:
+        steps = Steps(rig, random.Random(seed))
+        steps.start_anew()
+        for number in range(ROUND_STEPS):
+            if time.monotonic() > end_s:
+                break
+            # Each step has its own random numbers, so that timing does not shift the later ones.
+            steps.rng = rng = random.Random(f"{seed} {number}")
+            (step,) = rng.choices(list(WEIGHTS), WEIGHTS.values())
+            report.log(f"--- {step.__name__}")
+            if step(steps) is not False:
+                report.count(f"step {step.__name__}")
+                report.count("steps")
+            if rng.random() < 0.6:
+                steps.rest()
+            check_all(rig, rng)
+    report.raise_violations()
+
+
+def walk(base, seed, end_s, python):
+    """One new cluster after the other. Returns the counts, and the violation of each failed one."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the daemons in that case too
+    counts, violations, number = Counter(), [], 0
+    while time.monotonic() < end_s:
+        number += 1
+        folder = base / f"{seed}-{number}"
+        folder.mkdir()
+        with (folder / "walk.log").open("w", buffering=1) as log:
+            report = Report(log)
+            try:
+                walk_round(folder, folder.name, report, end_s, python)
+            except (Violation, TooLongError) as error:
+                report.log(f"VIOLATION {error}")
+                violations.append(f"{folder}: {error}")
+                print(violations[-1][:400], flush=True)
+            else:
+                shutil.rmtree(folder)
+        counts += report.counts
+    return counts, violations
+
+
+def shortfall(counts, seconds):
+    wanted = {"steps": STEPS_PER_MINUTE * seconds / 60, "writes": 1, "reads": 1}
+    if seconds >= EVERY_STEP_S:
+        wanted |= {"stalls": 1} | {f"step {step.__name__}": 1 for step in WEIGHTS}
+    return [what for what, least in wanted.items() if counts[what] < least]
+
+
+def main():
+    given = arguments()
+    base = Path(tempfile.mkdtemp(prefix="copies-"))
+    print(f"seed {given.seed}, {given.seconds:g} s, logs in {base}", flush=True)
+    python = given.release and released.install(base / "release", given.release)
+    for step in given.without:
+        del WEIGHTS[getattr(Steps, step)]
+    end_s = time.monotonic() + given.seconds
+    with ProcessPoolExecutor(given.clusters, multiprocessing.get_context("fork")) as pool:
+        seeds = (given.seed + number for number in range(given.clusters))
+        results = [
+            one.result() for one in [pool.submit(walk, base, s, end_s, python) for s in seeds]
+        ]
+    counts = sum((counts for counts, _ in results), Counter())
+    print(", ".join(f"{what}: {count}" for what, count in sorted(counts.items())))
+    if failed := sum(len(violations) for _, violations in results):
+        print(
+            f"seed {given.seed}: FAILED on {failed} clusters; their logs and images are in {base}"
+        )
+        return 1
+    shutil.rmtree(base)
+    missing = shortfall(counts, given.seconds)
+    print(f"seed {given.seed}: {'VOID: too few ' + ', '.join(missing) if missing else 'passed'}")
+    return 2 if missing else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

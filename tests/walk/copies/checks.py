@@ -1,0 +1,75 @@
+"""The rules that hold after every step. The model has the one about the last copy."""
+
+from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
+from mdcluster.control.verbs import ArrayArgs, Verb
+from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
+from tests.walk.copies.disks import BLOCKS
+from tests.walk.copies.model import describe
+from tests.walk.report import Violation
+
+NOTICE_S = 10.0
+"""The poll takes a second, and the machine may be slow."""
+
+
+def check_all(rig, rng):
+    rig.model.check()
+    detail = rig.detail()
+    if detail and detail.running:
+        rig.until("damage is noticed", lambda: _damage_is_noticed(rig), NOTICE_S)
+        check_reads(rig, rng.choice(detail.running), rng.sample(range(BLOCKS), 16))
+    rig.model.check()
+
+
+def _damage_is_noticed(rig):
+    """An overwritten member is out. If none is intact, the array says so."""
+    detail = rig.detail()
+    in_sync = rig.members(detail, MemberWord.IN_SYNC)
+    if not (detail.serving and any(disk.damaged for disk in in_sync)):
+        return True
+    if not all(disk.damaged for disk in in_sync):
+        return False
+    seen = rig.admin.query(detail.serving[0], Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail)
+    if not isinstance(seen, ArrayDetail) or seen.health is Health.HEALTHY:
+        return False
+    uuids = {m.uuid for m in seen.members if m.state is MemberWord.IN_SYNC}
+    return any(uuids.intersection(problem.by) for problem in seen.problems)
+
+
+def check_reads(rig, node, blocks=range(BLOCKS)):
+    """A read returns the block's data. It may fail only if no member in sync has that."""
+    before = rig.detail()
+    in_sync = rig.members(before, MemberWord.IN_SYNC)
+    if any(disk.damaged for disk in in_sync):
+        return  # a last copy, which has been reported
+    holders = rig.model.holders()
+    for block, data in rig.read(node, blocks, times=len(in_sync)):
+        if data is not None:
+            rig.model.check_read(block, data, node)
+        elif holders[block] & {disk.name for disk in in_sync} and not rig.lost_paths:
+            # The node may be about to apply the end of a recovery.
+            rig.until(
+                f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
+                lambda block=block: (block, None) not in rig.read(node, [block]),
+                NOTICE_S,
+            )
+    rig.report.count("checks of reads")
+
+
+def check_superblocks(rig, blocks):
+    """A cluster that is rebuilt from the disks alone finds these acknowledged writes."""
+    uuid = rig.detail().uuid
+    found = [(disk, disk.superblock) for disk in rig.disks if not disk.damaged]
+    found = [(disk, one) for disk, one in found if one and str(one.set_uuid) == uuid]
+    if not found or any(disk.damaged for disk in rig.members(rig.detail(), MemberWord.IN_SYNC)):
+        return
+    newest = max((one for _, one in found), key=lambda one: one.events)
+    for disk, one in found:
+        role = dict(enumerate(newest.dev_roles)).get(one.dev_number, ROLE_MAX + 1)
+        if one.events < newest.events or role > ROLE_MAX or one.feature_map & FEATURE_RECOVERY:
+            continue
+        content = disk.blocks()
+        for block in (block for block in blocks if content[block] not in rig.model.allowed[block]):
+            raise Violation(
+                f"failure not on disk: by the superblocks {disk} is current, but its block {block} "
+                f"is {describe(content[block])}"
+            )

@@ -1,0 +1,78 @@
+"""`mdclusterd` with faults below its system calls, so that any release can run under them.
+
+* A read fails if it meets a sector that holds `BAD`. A write therefore repairs the sector.
+* While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
+* If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
+  its Nth metadata write from now.
+"""
+
+import errno
+import os
+import signal
+import sys
+import threading
+from pathlib import Path
+
+BAD = b"<a bad sector>"
+BLOCK_BYTES = 4096
+
+
+def install(folder):
+    images, counting = {}, threading.Lock()
+    real_open, real_close = os.open, os.close
+    real_preadv, real_pwrite, real_pwritev = os.preadv, os.pwrite, os.pwritev
+
+    def check_path(image):
+        if image and os.path.exists(f"{folder}/lost-{image}"):
+            raise OSError(errno.EIO, "Input/output error (no path)")
+
+    def is_time_to_stall():
+        with counting:
+            try:
+                with (folder / "stall").open("r+") as file:
+                    left = int(file.read()) - 1
+                    file.seek(0)
+                    file.write(f"{left:4}")
+            except FileNotFoundError:
+                return False
+        return left == 0
+
+    def open_(path, *args, **keywords):
+        parent, name = os.path.split(path)
+        image = name if str(parent).endswith("/images") else ""
+        check_path(image)
+        fd = real_open(path, *args, **keywords)
+        images[fd] = image
+        return fd
+
+    def close(fd):
+        images.pop(fd, None)
+        real_close(fd)
+
+    def preadv(fd, buffers, offset, *flags):
+        check_path(images.get(fd))
+        count = real_preadv(fd, buffers, offset, *flags)
+        if images.get(fd) and BAD in bytes(buffers[0][:count]):
+            raise OSError(errno.EIO, "Input/output error (bad sector)")
+        return count
+
+    def pwritev(fd, *args):
+        check_path(images.get(fd))
+        return real_pwritev(fd, *args)
+
+    def pwrite(fd, data, offset):
+        check_path(images.get(fd))
+        if images.get(fd) and is_time_to_stall():
+            signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
+        return real_pwrite(fd, data, offset)
+
+    os.open, os.close, os.preadv, os.pwrite, os.pwritev = open_, close, preadv, pwrite, pwritev
+
+
+if __name__ == "__main__":
+    from mdcluster.daemon import main
+    from mdcluster.md import aio
+
+    aio.Contexts.take = lambda _: None  # a batch would bypass the calls above
+    install(Path(sys.argv[sys.argv.index("--config") + 1]).parent)
+    sys.exit(main.main())

@@ -1,0 +1,77 @@
+"""Tiny member images, and what other people do to them."""
+
+import os
+import struct
+import zlib
+
+from mdcluster.metadata.scan import read_member
+from tests.walk.copies.daemon import BAD, BLOCK_BYTES
+
+MIB = 1 << 20
+DATA_OFFSET_BYTES = 4 * MIB
+SIZE_BYTES = 2 * MIB
+IMAGE_BYTES = DATA_OFFSET_BYTES + SIZE_BYTES
+BLOCKS = 64
+"""More than the list of unreadable ranges holds. Two share a bitmap chunk."""
+BAD_BLOCK = BAD.ljust(512, b"?") * (BLOCK_BYTES // 512)
+
+
+def offset_of(block):
+    """In the array. The last block ends with the disk, where a partition table has its backup."""
+    return (block + 1) * SIZE_BYTES // BLOCKS - BLOCK_BYTES
+
+
+def partition_table(size_bytes):
+    """A GPT, as offsets and contents."""
+    sectors = size_bytes // 512
+    entries = (b"t" * 16 + b"u" * 16 + struct.pack("<3Q", 2048, 4000, 0)).ljust(16384, b"\0")
+
+    def header(here, other, entries_at):
+        def packed(crc):
+            head = struct.pack("<8s4I2Q", b"EFI PART", 0x10000, 92, crc, 0, here, other)
+            rest = 34, sectors - 34, b"g" * 16, entries_at, 128, 128, zlib.crc32(entries)
+            return head + struct.pack("<2Q16sQ3I", *rest)
+
+        return packed(zlib.crc32(packed(0))).ljust(512, b"\0")
+
+    protective = bytes(450) + b"\xee\0\0\0" + struct.pack("<2I", 1, sectors - 1)
+    return (
+        (0, protective.ljust(510, b"\0") + b"\x55\xaa" + header(1, sectors - 1, 2) + entries),
+        ((sectors - 33) * 512, entries + header(sectors - 1, 1, sectors - 33)),
+    )
+
+
+FOREIGN_WRITES = {
+    "formatted": ((0, bytes(DATA_OFFSET_BYTES + SIZE_BYTES // 4)),),
+    "zeroed": ((0, bytes(IMAGE_BYTES)),),
+    "overwritten behind the superblock": ((MIB // 8, b"\x5a" * DATA_OFFSET_BYTES),),
+    "partitioned": partition_table(IMAGE_BYTES),
+}
+
+
+class Disk:
+    def __init__(self, path):
+        self.path, self.name = path, path.name
+        self.backup = None  # its event count and content at some earlier time
+        self.damaged = False  # someone else wrote to it, and it has not been a new member since
+
+    def __repr__(self):
+        return self.name
+
+    @property
+    def superblock(self):
+        return read_member(str(self.path), with_rings=False).superblock
+
+    def blocks(self):
+        starts = (DATA_OFFSET_BYTES + offset_of(block) for block in range(BLOCKS))
+        with self.path.open("rb", buffering=0) as file:
+            return [os.pread(file.fileno(), BLOCK_BYTES, at) for at in starts]
+
+    def write(self, *pieces):
+        with self.path.open("r+b", buffering=0) as file:
+            for offset, data in pieces:
+                os.pwrite(file.fileno(), data, offset)
+
+    def spoil(self, block):
+        """Its data is gone, and reads of it fail until it is written."""
+        self.write((DATA_OFFSET_BYTES + offset_of(block), BAD_BLOCK))

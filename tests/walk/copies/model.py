@@ -1,0 +1,79 @@
+"""What each block must hold, and where its good copies are."""
+
+import itertools
+
+from mdcluster.md.salvage import poison
+from tests.walk.copies.daemon import BLOCK_BYTES
+from tests.walk.copies.disks import BLOCKS, offset_of
+from tests.walk.report import Violation
+
+
+def sectors_of(block):
+    first = offset_of(block) // 512
+    return first, first + BLOCK_BYTES // 512
+
+
+def filler(block):
+    return poison(*sectors_of(block))
+
+
+def describe(data):
+    return repr(bytes(data[:32]))
+
+
+class Model:
+    """Copies are counted on the images themselves, and in the files that the nodes have saved."""
+
+    def __init__(self, disks, state_dirs):
+        self._disks, self._state_dirs = disks, state_dirs
+        self._serials = itertools.count(1)
+        self.allowed = [set() for _ in range(BLOCKS)]  # empty: the administrator has given it up
+        self._holders = [set() for _ in range(BLOCKS)]
+
+    def begin_write(self, block, like_filler=False):
+        """The data to write. Until `acknowledged`, the block may hold it or the data before."""
+        data = f"block {block:5} write {next(self._serials):13} ".encode() * (BLOCK_BYTES // 32)
+        data = filler(block) if like_filler else data
+        if self.allowed[block]:
+            self.allowed[block].add(data)
+        return data
+
+    def acknowledged(self, block, data):
+        self.allowed[block] = {data}
+        self._holders[block] = {"the acknowledged write"}
+
+    def give_up(self, blocks=range(BLOCKS)):
+        """The administrator has confirmed the loss of these."""
+        for block in blocks:
+            self.allowed[block], self._holders[block] = set(), set()
+
+    def holders(self):
+        """For each block, the names of the disks and files with a good copy."""
+        found = [set() for _ in range(BLOCKS)]
+        for disk in self._disks:
+            for block, data in enumerate(disk.blocks()):
+                if data in self.allowed[block]:
+                    found[block].add(disk.name)
+        # A file is saved before the disk is overwritten, so the files are read last.
+        for path in (p for folder in self._state_dirs for p in folder.glob("overwritten/[!.]*")):
+            first, content = int(path.name.split(".")[1]), path.read_bytes()
+            for block in range(BLOCKS):
+                at = offset_of(block) - first * 512
+                if at >= 0 and content[at : at + BLOCK_BYTES] in self.allowed[block]:
+                    found[block].add(path.name)
+        return found
+
+    def check(self):
+        """Only a fault may take the last good copy of a block."""
+        before, self._holders = self._holders, self.holders()
+        for block in range(BLOCKS):
+            if before[block] and not self._holders[block]:
+                raise Violation(f"last copy: block {block} was only on {sorted(before[block])}")
+
+    def after_fault(self):
+        self._holders = self.holders()
+
+    def check_read(self, block, data, who):
+        allowed = self.allowed[block]
+        if data not in allowed and (allowed or data == filler(block)):
+            raise Violation(f"wrong data: {who} reads {describe(data)} from block {block}")

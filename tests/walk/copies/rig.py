@@ -1,0 +1,174 @@
+"""Three daemons, one small mirror and its disks: commands, I/O and waiting."""
+
+import asyncio
+import sys
+import time
+from contextlib import ExitStack, suppress
+
+from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code
+from mdcluster.md.nbd.protocol import NbdError
+from tests.cluster import fork_server
+from tests.nbd_client import NbdClient, NbdRequestError
+from tests.walk.admin import DONE, Admin
+from tests.walk.copies import daemon
+from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, Disk, offset_of
+from tests.walk.copies.model import Model
+from tests.walk.nodes import Nodes, Topology
+from tests.walk.report import Violation
+from tests.walk.settle import has_leases
+
+DISKS = 5
+IO_S = 3.0
+LIMIT_S = 30.0
+POLL_S = 0.05
+
+
+class Rig(ExitStack):
+    name = "r"
+
+    def __init__(self, base, report, python=None):
+        """python: the command that runs another release's modules."""
+        super().__init__()
+        self.report = report
+        self.nodes = self.enter_context(
+            Nodes(base, Topology("abc"), report, settings="", default_timings=False)
+        )
+        self.admin = Admin(self.nodes, report)
+        self.disks = [Disk(self.nodes.image(f"d{n}", IMAGE_BYTES // MIB)) for n in range(DISKS)]
+        self.model = Model(self.disks, [one.state_dir for one in self.nodes.daemons.values()])
+        self.lost_paths = set()
+        program = [*python, daemon.__file__] if python else [sys.executable, "-m", daemon.__name__]
+        for name, one in self.nodes.daemons.items():
+            one.launch = lambda command: fork_server.start([*program, *command[3:]])
+            self.nodes.start(name)
+        self.until("the first election", lambda: has_leases(self))
+
+    # --- waiting -----------------------------------------------------------------------------
+
+    def within(self, seconds, attempt):
+        """Its first true result, or None."""
+        end_s = time.monotonic() + seconds
+        while not (result := attempt()):
+            self.nodes.check_alive()
+            self.report.raise_violations()
+            if time.monotonic() > end_s:
+                return None
+            time.sleep(POLL_S)
+        return result
+
+    def until(self, what, attempt, seconds=LIMIT_S):
+        if result := self.within(seconds, attempt):
+            return result
+        raise Violation(f"no progress: {what}; why: {self.admin.waits()}")
+
+    def detail(self):
+        """As the writer has it; None if the cluster has no such array."""
+
+        def answer():
+            found = self.admin.lookup(self)
+            return (isinstance(found, ArrayDetail) or found == Code.NOT_FOUND) and [found]
+
+        (found,) = self.until("a writer answers", answer)
+        return found if isinstance(found, ArrayDetail) else None
+
+    def is_at_rest(self):
+        detail = self.detail()
+        if not detail or not detail.running:
+            return True
+        return not (detail.sync or any(m.state is MemberWord.RECOVERING for m in detail.members))
+
+    def writer(self):
+        def named():
+            status = self.admin.status(self.nodes.awake[0])
+            return status and status.writer in self.nodes.awake and status.writer
+
+        return self.until("a writer is elected", named)
+
+    # --- members -----------------------------------------------------------------------------
+
+    def members(self, detail, *states):
+        """The disks of the members in these states. An overwritten one is known by its path."""
+        chosen = [m for m in detail.members if m.state in states or not states]
+        paths = {m.path or m.former_path for m in chosen}
+        uuids = {m.uuid for m in chosen}
+        return [
+            disk
+            for disk in self.disks
+            if str(disk.path) in paths
+            or ((found := disk.superblock) and str(found.device_uuid) in uuids)
+        ]
+
+    def lose_path(self, node, disk):
+        self.report.log(f"{node} loses its path to {disk}")
+        self.lost_paths.add(mark := self.nodes[node].base / f"lost-{disk}")
+        mark.touch()
+
+    def restore_paths(self):
+        while self.lost_paths:
+            self.report.log(f"path returns: {(mark := self.lost_paths.pop()).name}")
+            mark.unlink()
+
+    # --- commands and I/O --------------------------------------------------------------------
+
+    def send(self, node, verb, wait_s=LIMIT_S, /, **args):
+        if verb not in (Verb.CREATE, Verb.ADOPT, Verb.ERASE, Verb.TRANSFER):
+            args["array"] = self.name
+        return self.admin.change(node, verb, args, wait_s)
+
+    def run(self, node, verb, /, **args):
+        """The command, once it has ended."""
+        command = self.send(node, verb, **args)
+        if command.is_alive():
+            raise Violation(f"no progress: {command.name} waits: {command.waiting}")
+        return command
+
+    def does(self, node, verb, /, **args):
+        return self.run(node, verb, **args).outcome == DONE
+
+    def _session(self, node, work):
+        """It ends early if the node does not serve the array, or a request hangs."""
+
+        async def run():
+            client = await NbdClient.connect(self.nodes.nbd(node, self.name), timeout_s=IO_S)
+            try:
+                await work(client)
+            finally:
+                await client.abort()
+
+        with suppress(NbdError, TimeoutError):
+            asyncio.run(run())
+
+    def write(self, node, blocks, like_filler=False):
+        async def work(client):
+            for block in blocks:
+                data = self.model.begin_write(block, like_filler)
+                await asyncio.wait_for(client.write(offset_of(block), data), IO_S)
+                self.model.acknowledged(block, data)
+                written.append(block)
+
+        written = []
+        self._session(node, work)
+        self.report.log(f"{node} writes {written}")
+        self.report.counts["writes"] += len(written)
+        return written
+
+    def read(self, node, blocks=range(BLOCKS), times=1):
+        """(block, data) of each read that was answered; the data of a failed one is None."""
+
+        async def one(client, block):
+            try:
+                return block, bytes(await client.read(offset_of(block), daemon.BLOCK_BYTES))
+            except NbdRequestError:
+                return block, None
+
+        async def work(client):
+            inside = (block for block in blocks if offset_of(block) < client.size_bytes)
+            reads = (one(client, block) for block in inside for _ in range(times))
+            found.extend(await asyncio.wait_for(asyncio.gather(*reads), IO_S))
+
+        found = []
+        self._session(node, work)
+        self.report.counts["reads"] += len(found)
+        return found

@@ -1,0 +1,459 @@
+"""The faults, commands and mistakes of the copy walk. Each returns False if it does not apply.
+
+A step gives up blocks in the model only where the product has asked or said what would be lost.
+"""
+
+import os
+import time
+
+from mdcluster.control.arrays import MemberWord
+from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code
+from mdcluster.core.rules.bad_sectors import UNREADABLE_MAX
+from tests.walk.admin import DONE
+from tests.walk.copies import checks
+from tests.walk.copies.disks import (
+    BAD_BLOCK,
+    BLOCKS,
+    DATA_OFFSET_BYTES,
+    FOREIGN_WRITES,
+    IMAGE_BYTES,
+    SIZE_BYTES,
+)
+from tests.walk.copies.model import filler, sectors_of
+from tests.walk.report import Violation
+
+REST_S = 3.0
+IN_SYNC, FAULTY = MemberWord.IN_SYNC, MemberWord.FAULTY
+
+
+class Steps:
+    def __init__(self, rig, rng):
+        self.rig, self.rng, self.model = rig, rng, rig.model
+        self.mirrors = rng.choice((2, 2, 3))
+        self.exclusive = rng.random() < 0.6
+        self.like_filler = set()  # blocks to which such data was written
+
+    # --- helpers -----------------------------------------------------------------------------
+
+    @property
+    def node(self):
+        """Where a command is typed: mostly where the array runs."""
+        detail, awake = self.rig.detail(), self.rig.nodes.awake
+        return self.rng.choice(
+            [n for n in (detail.running if detail else ()) if n in awake] or awake
+        )
+
+    def does(self, verb, /, **args):
+        return self.rig.does(self.node, verb, **args)
+
+    def members(self, *states):
+        return self.rig.members(self.rig.detail(), *states)
+
+    def pick(self, disks):
+        """One of these; sometimes, or if there is none, any disk."""
+        return self.rng.choice(disks if disks and self.rng.random() < 0.85 else self.rig.disks)
+
+    def outsiders(self):
+        members = self.members()
+        return [disk for disk in self.rig.disks if disk not in members]
+
+    def intact(self):
+        return [disk for disk in self.members(IN_SYNC) if not disk.damaged]
+
+    def listed(self):
+        spans = self.rig.detail().unreadable
+        firsts = {block: sectors_of(block)[0] for block in range(BLOCKS)}
+        return [b for b, first in firsts.items() if any(0 <= first - lo < n for lo, n in spans)]
+
+    def rest(self):
+        return self.rig.within(REST_S, self.rig.is_at_rest)
+
+    def fault(self, text, harm):
+        self.model.check()
+        self.rig.report.log(text)
+        harm()
+        self.model.after_fault()
+
+    def stop(self):
+        return self.does(Verb.STOP)
+
+    def start(self, **args):
+        if self.exclusive and not args:
+            return self.does(Verb.ACTIVATE)
+        return self.does(Verb.ASSEMBLE, scope="node" if self.exclusive else None, **args)
+
+    def rewrite(self, blocks=range(BLOCKS), *, may_be_filler=False):
+        """After a confirmed loss. Unless that was said too, filler must not pass for data."""
+        rig, suspect = self.rig, [b for b in blocks if filler(b) not in self.model.allowed[b]]
+        self.model.give_up(blocks)
+        self.rest()
+        if rig.detail().running and not may_be_filler:
+            checks.check_reads(rig, self.node, [b for b in suspect if b not in self.like_filler])
+        rig.write(self.node, blocks)
+
+    # --- the array as a whole ----------------------------------------------------------------
+
+    def create(self, disks):
+        args = {"name": self.rig.name, "level": 1, "raid_disks": len(disks), "run": True}
+        return self.rig.does(
+            self.rng.choice(self.rig.nodes.awake),
+            Verb.CREATE,
+            devices=tuple(str(disk.path) for disk in disks),
+            size_sectors=SIZE_BYTES // 512,
+            data_offset_sectors=DATA_OFFSET_BYTES // 512,
+            bitmap_chunk_sectors=128,
+            exclusive=self.exclusive,
+            **args,
+        )
+
+    def start_anew(self):
+        """With empty disks."""
+        rig = self.rig
+        rig.restore_paths()
+        if rig.detail():
+            rig.until("the array stops", self.stop)
+        self.model.give_up()
+        for disk in rig.disks:
+            disk.write((0, bytes(IMAGE_BYTES)))
+            disk.damaged, disk.backup = False, None
+        rig.until("the array is forgotten", lambda: not rig.detail() or self.does(Verb.FORGET))
+        rig.until("it is created", lambda: rig.detail() or self.create(rig.disks[: self.mirrors]))
+        self.like_filler = set()
+        self.rewrite()
+
+    def heal(self):
+        """Follow the manual until the array is whole. A recovery must then end."""
+        rig = self.rig
+        rig.restore_paths()
+        if not self.intact():
+            return self.start_anew()
+        if not rig.detail().running and not self.start() and not self.start(run=True):
+            return False
+        for node in () if self.exclusive else set(rig.nodes.awake) - set(rig.detail().running):
+            rig.does(node, Verb.ASSEMBLE)
+        for disk in self.members(FAULTY):
+            if not self.does(Verb.READD, device=str(disk.path)):
+                self.does(Verb.REMOVE, device=str(disk.path))
+        self.does(Verb.REMOVE, device="faulty")
+        missing = self.mirrors - len(self.members(IN_SYNC, MemberWord.RECOVERING))
+        for _ in range(missing):
+            self.add(self.rng.choice(self.outsiders()))
+        rig.until("the recovery ends", self._has_recovered, 45)
+        return True
+
+    def _has_recovered(self):
+        if self.rest() or not self.intact():
+            return True
+        if len(listed := self.listed()) >= UNREADABLE_MAX // 2:
+            self.rig.write(self.node, listed)
+        return False
+
+    # --- I/O ---------------------------------------------------------------------------------
+
+    def write(self):
+        """Often beside a bad sector, so that its bitmap chunk is dirty."""
+        bad = [
+            b
+            for disk in self.members(IN_SYNC)
+            for b, x in enumerate(disk.blocks())
+            if x == BAD_BLOCK
+        ]
+        blocks = [*self.rng.sample(range(BLOCKS), 3), self.rng.choice(bad or [0]) ^ 1, BLOCKS - 1]
+        written = self.rig.write(self.node, sorted(set(self.rng.sample(blocks, 4))))
+        checks.check_superblocks(self.rig, written)
+        return bool(written)
+
+    def write_like_filler(self):
+        """As when an extracted image is restored."""
+        block = self.rng.randrange(BLOCKS - 1)
+        bad = any(disk.blocks()[block] == BAD_BLOCK for disk in self.rig.disks)
+        if bad or not self.rest() or self.listed():
+            return False
+        self.like_filler.add(block)
+        return bool(self.rig.write(self.node, [block], like_filler=True))
+
+    # --- faults ------------------------------------------------------------------------------
+
+    def bad_sectors(self):
+        """Not where data looks like filler: in a listed range, nothing can tell the two apart."""
+        disk = self.pick(self.members(IN_SYNC))
+        count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_MAX + 4))
+        blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.like_filler)
+        self.fault(f"bad sectors on {disk}: {blocks}", lambda: list(map(disk.spoil, blocks)))
+
+    def back_up(self):
+        disk = self.pick(self.members(IN_SYNC))
+        if disk.damaged or not (before := disk.superblock) or not self.rest():
+            return False
+        disk.backup = None
+        content = disk.path.read_bytes()
+        if disk.superblock == before:
+            disk.backup = before.events, content
+        return True
+
+    def foreign_write(self):
+        """Between two syncs: no check can come between a write and the copy that races with it."""
+        disk = self.pick(self.members())
+        if self.rig.lost_paths or not self.rest():
+            return False
+        choices, now = dict(FOREIGN_WRITES), disk.superblock
+        if disk.backup and now and disk.backup[0] < now.events:
+            choices = {"restored from a copy": ((0, disk.backup[1]),)}
+        how = self.rng.choice(sorted(choices))
+        stopped = self.rng.random() < 0.4 and self.stop()
+        self.fault(f"{disk} is {how}", lambda: disk.write(*choices[how]))
+        disk.damaged, disk.backup = True, None
+        if stopped:
+            self.force_start()
+        elif self.rng.random() < 0.5:
+            self.rng.choice((self.repair, self.repair, self.re_add))()
+        return True
+
+    def lose_path(self):
+        """Often the writer's, which need not run an exclusive array."""
+        rig = self.rig
+        if self.exclusive and self.rng.random() < 0.7:
+            self.transfer()
+        disks = self.members(IN_SYNC)
+        self.rng.shuffle(disks)
+        rig.lose_path(
+            self.rng.choice((rig.writer(), self.node)), disks[0] if disks else rig.disks[0]
+        )
+        for disk in disks[1:] if self.rng.random() < 0.6 else ():
+            self.does(Verb.FAIL, device=str(disk.path))
+        self.write()
+        rig.restore_paths()
+
+    def transfer(self):
+        nodes = self.rig.nodes.awake
+        others = [node for node in nodes if node not in self.rig.detail().running]
+        return self.does(Verb.TRANSFER, node=self.rng.choice(others or nodes))
+
+    def kill(self):
+        nodes, node = self.rig.nodes, self.rng.choice((self.rig.writer(), self.node))
+        nodes.kill(node)
+        nodes.start(node)
+        self.rig.until("the node answers", lambda: self.rig.admin.status(node))
+
+    def stalled(self, verb, meanwhile, write, /, **args):
+        """The writer freezes in that write of the command; the others go on if they can."""
+        rig, writer = self.rig, self.rig.writer()
+        others = [node for node in rig.nodes.awake if node != writer]
+        node = self.node if self.node in others else self.rng.choice(others)
+        stall, process = rig.nodes[writer].base / "stall", rig.nodes[writer]
+        stall.with_suffix(".new").write_text(str(write))
+        stall.with_suffix(".new").rename(stall)
+        command = rig.send(node, verb, 0, **args)
+        rig.within(REST_S, lambda: _is_stopped(process.pid) or not command.is_alive())
+        stall.unlink()
+        time.sleep(0.05)
+        if _is_stopped(process.pid):
+            rig.report.log(f"{writer} is stalled")
+            rig.report.count("stalls")
+            rig.nodes.frozen.add(writer)
+            command.join(REST_S)
+            afterwards = meanwhile(command)
+            if self.rng.random() < 0.3:
+                rig.nodes.kill(writer)
+                rig.nodes.start(writer)
+            rig.nodes.thaw(writer)
+            rig.until("the node answers", lambda: rig.admin.status(writer))
+            time.sleep(0.2)
+            afterwards()
+        rig.until(f"{command.name} ends", lambda: not command.is_alive())
+        return command
+
+    def stall_in_add(self, write=None):
+        if not (self.exclusive and self.rest() and self.outsiders()):
+            return False
+        if len(in_sync := self.members(IN_SYNC)) >= self.mirrors:
+            self.does(Verb.FAIL, device=str(self.rng.choice(in_sync).path))
+        self.transfer()
+        disk = self.rng.choice(self.outsiders())
+        blank = FOREIGN_WRITES["zeroed"] + FOREIGN_WRITES["partitioned"]
+        self.fault(f"{disk} is a used disk", lambda: disk.write(*blank))
+        disk.damaged, disk.backup = False, None
+
+        def meanwhile(command):
+            if command.outcome == DONE:
+                self.rest()
+                self.rig.write(self.node, [BLOCKS - 1])
+            return lambda: checks.check_reads(self.rig, self.node, [BLOCKS - 1])
+
+        write = write or self.rng.randint(1, 6)
+        self.stalled(Verb.ADD, meanwhile, write, device=str(disk.path), force=True)
+        return True
+
+    # --- commands and mistakes ---------------------------------------------------------------
+
+    def fail(self):
+        return self.does(Verb.FAIL, device=str(self.pick(self.members(IN_SYNC)).path))
+
+    def remove(self):
+        return self.does(Verb.REMOVE, device=str(self.pick(self.members(FAULTY)).path))
+
+    def re_add(self):
+        return self.does(Verb.READD, device=str(self.pick(self.members(FAULTY)).path))
+
+    def add(self, disk=None):
+        disk = disk or self.pick(self.outsiders())
+        before = disk.superblock
+        done = self.does(
+            self.rng.choice((Verb.ADD, Verb.ATTACH)), device=str(disk.path), force=True
+        )
+        after = disk.superblock
+        if after and (not before or before.device_uuid != after.device_uuid):
+            disk.damaged = False
+        return done
+
+    def repair(self):
+        return self.does(Verb.ACTION, action=self.rng.choice(("repair", "repair", "check")))
+
+    def restart(self):
+        return self.stop() and self.start()
+
+    def force_start(self):
+        """--force confirms a loss only if no member in sync is intact."""
+        if self.rig.detail().running and not self.stop():
+            return False
+        intact, in_sync = self.intact(), self.members(IN_SYNC)
+        named = tuple(str(disk.path) for disk in self.members(IN_SYNC, MemberWord.RECOVERING))
+        before = {disk: disk.superblock for disk in self.rig.disks}
+        if not intact:
+            self.model.give_up()
+        done = self.start(force=True, run=True, devices=self.rng.choice((named, named, ())))
+        for disk, old in before.items():
+            new = disk.superblock
+            is_new = new and old and new.device_uuid != old.device_uuid
+            if is_new or (new and not old and disk not in self.members(IN_SYNC)):
+                disk.damaged = False
+        if not intact and done:
+            for disk in set(in_sync) & set(self.members(IN_SYNC)):
+                disk.damaged = False
+            self.start_anew() if len(self.members(IN_SYNC)) > 1 else self.rewrite()
+        elif not intact:
+            self.start_anew()
+        return done
+
+    def zero_superblock(self):
+        """Of a stopped array, often on the wrong disk, and then --create to undo that."""
+        if self.rng.random() < 0.7 and not self.stop():
+            return False
+        intact, disk = self.intact(), self.pick(self.members())
+        outdated = [one for one in self.members(FAULTY) if not one.damaged and one is not disk]
+        command = self.rig.run(self.node, Verb.ERASE, device=str(disk.path))
+        if self.rig.detail():
+            return self.rig.detail().running or self.start()
+        if command.outcome == DONE and f"array {self.rig.name}" not in command.text:
+            raise Violation(f"unannounced: the array is gone, and the answer is {command.text!r}")
+        if intact == [disk] and outdated and self.create([outdated[0], disk]):
+            self.mirrors = 2
+            return True
+        return self.start_anew()
+
+    def create_over(self):
+        """The data stays if a current member is among the disks."""
+        if not self.stop():
+            return False
+        intact = self.intact()
+        disks = self.rng.sample(self.rig.disks, self.mirrors)
+        if intact and self.rng.random() < 0.8 and not set(intact) & set(disks):
+            disks[self.rng.randrange(len(disks))] = self.rng.choice(intact)
+        if not set(intact) & set(disks):
+            self.model.give_up()
+            self.create(disks)
+            return self.start_anew()
+        if not self.create(disks):
+            return self.start() if self.rig.detail() else self.start_anew()
+        for disk in disks:
+            disk.damaged = False
+        return True
+
+    def shrink_and_grow(self):
+        """The administrator gives up what is cut off."""
+        cut_off = range(BLOCKS // 2, BLOCKS)
+        if not (self.rest() and self.does(Verb.GROW, size_sectors=SIZE_BYTES // 1024)):
+            return False
+        self.model.give_up(cut_off)
+        size = SIZE_BYTES // 512
+        if not self.rig.within(REST_S, lambda: self.does(Verb.GROW, size_sectors=size)):
+            return self.start_anew()
+        return self.rewrite(cut_off)
+
+    def release_and_adopt(self):
+        rig = self.rig
+        if not self.rest() or self.intact() != self.members(IN_SYNC):
+            return False
+        in_sync, listed = self.members(IN_SYNC), self.listed()
+        if self.exclusive and self.rng.random() < 0.5 and self.transfer():
+            command = self.stalled(
+                Verb.RELEASE, self.used_by_mdadm, self.rng.randint(1, 6), force=True
+            )
+        else:
+            command = rig.run(self.node, Verb.RELEASE, force=self.rng.random() < 0.7)
+        if command.outcome != DONE:
+            return command.code == Code.NEEDS_FORCE
+        if listed and "sectors" not in command.text:
+            raise Violation(
+                f"unannounced: blocks {listed} are lost; the answer is {command.text!r}"
+            )
+        self.model.give_up(listed)
+        if not rig.does(
+            self.rng.choice(rig.nodes.awake),
+            Verb.ADOPT,
+            devices=tuple(str(d.path) for d in in_sync),
+        ):
+            return self.start_anew()
+        if self.exclusive:
+            self.does(Verb.EXCLUSIVE)
+        return self.rewrite(listed, may_be_filler=True)
+
+    def used_by_mdadm(self, command):
+        """Once the release is done, the disks are no longer the cluster's to write to."""
+        if command.outcome != DONE:
+            return lambda: None
+        fronts = {disk: disk.path.read_bytes()[:DATA_OFFSET_BYTES] for disk in self.rig.disks}
+        marked = {
+            disk: front[:4096] + os.urandom(4096) + front[8192:] for disk, front in fronts.items()
+        }
+        for disk, front in marked.items():
+            disk.write((0, front))
+
+        def unchanged():
+            for disk, front in marked.items():
+                if disk.path.read_bytes()[:DATA_OFFSET_BYTES] != front:
+                    raise Violation(f"late write: {disk} was written after its release")
+                disk.write((0, fronts[disk]))
+
+        return unchanged
+
+
+def _is_stopped(pid):
+    with open(f"/proc/{pid}/stat") as file:
+        return file.read().rpartition(")")[2].split()[0] == "T"
+
+
+WEIGHTS = {
+    Steps.write: 8,
+    Steps.write_like_filler: 1,
+    Steps.bad_sectors: 5,
+    Steps.back_up: 2,
+    Steps.foreign_write: 3,
+    Steps.lose_path: 1.5,
+    Steps.transfer: 0.5,
+    Steps.kill: 0.5,
+    Steps.stall_in_add: 1,
+    Steps.fail: 5,
+    Steps.remove: 2,
+    Steps.re_add: 4,
+    Steps.add: 2,
+    Steps.repair: 2,
+    Steps.restart: 1,
+    Steps.force_start: 1,
+    Steps.zero_superblock: 1.5,
+    Steps.create_over: 1.5,
+    Steps.shrink_and_grow: 1,
+    Steps.release_and_adopt: 1,
+    Steps.heal: 5,
+}
