@@ -275,7 +275,6 @@ class Service:
         inherited = await inherit_arrays(driver, known)
         self._refuse_strangers(driver)
         node = self._core(me, store, lease_before_ms, driver, inherited)
-        node.env.may_lose_bits = may_lose_bits
         _prepare_gates(node, driver, settings.policy.path_retry_ms if md.gated else None)
         _prepare_re_adds(node, settings.policy)
         settings = with_live_timing(settings, node)
@@ -290,7 +289,9 @@ class Service:
             alone=here_alone,
             in_use_by=driver.in_use_by,
             ownership=ownership,
+            projected=node.ledger.projected_at,
         )
+        node.env.may_lose_bits, node.env.has_metadata_write = may_lose_bits, members.is_writing
         owned.push_async_callback(self._record_departures, store, members)
         owned.push_async_callback(self._close_devices, driver, members)
         journal = TimedJournal(store, str(store.path))

@@ -543,7 +543,8 @@ class Changer:
                 self._output.print(plan.text(reply.data, text))
             return
         self._output.say(text)
-        if reply.text not in text and self._command.verbosity > 0:
+        tells_loss = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW)
+        if reply.text not in text and (tells_loss or self._command.verbosity > 0):
             self._output.say(reply.text)
         if verb is Verb.CREATE and reply.data is not None:
             started = _started_of(reply, Verb.CREATE)

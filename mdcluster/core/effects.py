@@ -120,10 +120,14 @@ class WriteSuperblocks:
     failed. `rules/old_copies.py` has the exception for a forced start.
     A released array's superblocks are plain ones, without the guard bit; its area goes. One
     that is plain already is left alone and counts as written: it is not ours any more.
+
+    late_writes: a former writer may still write. A disk that it has claimed is then not written,
+    and fails with Code.BUSY. A member that someone else has overwritten fails with Code.INVALID.
     """
 
     entry: Entry
     projected: Stamp = ZERO
+    late_writes: bool = False
 
 
 @dataclass(frozen=True, slots=True)

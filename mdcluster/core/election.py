@@ -80,6 +80,7 @@ class Election:
         self.writer: NodeId | None = None
         self.heard_ms: int | None = None
         self.former: tuple[NodeId, int] | None = None  # the last writer heard, and when
+        self.transferred: tuple[Life, int] | None = None  # who named this node, and for which term
         self._attempts = 0  # since a writer was last heard
         self.broken = ""  # why this node must not stand, vote or win
         self.withhold_until_ms = 0
@@ -551,4 +552,5 @@ class Election:
             and not self.broken
         )
         if honoured:
+            self.transferred = sender, msg.term + 1
             self._stand(transfer=msg.term)

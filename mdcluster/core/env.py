@@ -75,6 +75,8 @@ class Env:
         """By line name, of the nodes that have one."""
         self.may_lose_bits: Callable[[Life], bool] = lambda _: False
         """Whether a life's md lets writes overtake their bitmap bits. Set by the daemon."""
+        self.has_metadata_write: Callable[[], bool] = lambda: False
+        """Whether a metadata write is under way, even one past its deadline. Set by the daemon."""
         self.now_ms = 0
         self.timers = Timers()
         self.jitter = Jitter(seed)

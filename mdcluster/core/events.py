@@ -359,6 +359,14 @@ class ArrayAdopted:
 
 
 @dataclass(frozen=True, slots=True)
+class MembersOverwritten:
+    """All members of a running array that someone else has written to, each with the evidence."""
+
+    array: ArrayId
+    members: tuple[tuple[DeviceId, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Preempted:
     """A reservation locks this host out of a member: its I/O errors say nothing of members."""
 
@@ -440,5 +448,6 @@ Event = (
     | PeerWaived
     | FenceStarted
     | ArrayAdopted
+    | MembersOverwritten
     | Preempted
 )

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 FIRST_LEVEL = 2
 """The level of the first release. Every later release reads its records."""
-LEVEL = 5
+LEVEL = 6
 """The highest level that this program supports."""
 
 T = TypeVar("T")

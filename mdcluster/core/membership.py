@@ -153,7 +153,8 @@ class Membership:
         already; but it may take as long to answer as a node that is not suspect.
         """
         now = self._term_ms = self._env.now_ms
-        known = set(self.up) | {life.node for life in self.listed()}
+        lives = self.listed().union(self._ledger.cluster.writers)
+        known = set(self.up) | {life.node for life in lives}
         known.discard(self._env.me.node)
         self.peers = {node: Peer(now) for node in known}
         former, self._election.former = self._election.former, None
@@ -376,10 +377,14 @@ class Membership:
     def request_for(self, life: Life, *, deferred: bool = False) -> Fence:
         voter = self._ledger.cluster.voter(life.node)
         name = voter.name if voter is not None else self._env.name_of(life.node)
-        succeeded_ms = self._seen_ms[life.node] if self._has_successor(life) else NEVER
+        succeeded_ms = self.succeeded_ms(life)
         closed = life.node in self._closed
         delay_ms = self._delay_left_ms(life)
         return Fence(life, name, self.heard_ms(life), succeeded_ms, closed, delay_ms, deferred)
+
+    def succeeded_ms(self, life: Life) -> int:
+        """When a later life of its node was first seen; NEVER if none answers."""
+        return self._seen_ms[life.node] if self._has_successor(life) else NEVER
 
     def ask_again_in(self, life: Life, delay_ms: int) -> None:
         self._env.after(("fence", life.node, life.boot_id), delay_ms)
@@ -456,7 +461,8 @@ class Membership:
 
     def lives_of(self, node: NodeId) -> set[Life]:
         """All lives of a node that are known here: as the mesh saw it last, and as listed."""
-        lives = {life for life in self.listed() | self._ledger.unfenced if life.node == node}
+        listed = self.listed().union(self._ledger.unfenced, self._ledger.cluster.writers)
+        lives = {life for life in listed if life.node == node}
         seen = self.lives.get(node)
         return lives | {seen} if seen is not None else lives
 
@@ -498,7 +504,9 @@ class Membership:
 
     # --- beats: everybody else --------------------------------------------------------------
 
-    def on_beat(self, sender: Life, msg: Beat, digest: int, file_digest: str) -> None:
+    def on_beat(
+        self, sender: Life, msg: Beat, digest: int, file_digest: str, *, writing: bool = False
+    ) -> None:
         self.suspects = frozenset(msg.suspects)
         if self.hung:
             return  # its silence has it fenced
@@ -509,7 +517,7 @@ class Membership:
         self._ask += 1
         self._asked_ms[self._ask] = self._env.now_ms
         self._asked_ms.pop(self._ask - ASKS_MAX, None)
-        ack = BeatAck(msg.term, msg.round, self._ask, digest, file_digest, self.trouble)
+        ack = BeatAck(msg.term, msg.round, self._ask, digest, file_digest, self.trouble, writing)
         self._env.send(sender.node, ack, urgent=True)
         self.check_io_lease()
 

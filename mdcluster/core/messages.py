@@ -102,6 +102,7 @@ class BeatAck:
     digest: int
     file_digest: str
     trouble: Words = ""
+    writing: bool = added(False, since=6, optional=True)  # it has a gated write under way
 
 
 @dataclass(frozen=True, slots=True)

@@ -380,6 +380,7 @@ class ClusterState:
     timing: TimingValues = added(())  # in force on every node, from level 3 on
     next_timing: TimingValues = added(())  # during a change of timings: the target
     witness: Witness | None = added(None)
+    writers: tuple[Life, ...] = added((), since=6)  # whose metadata writes may still land
 
     def voter(self, node: NodeId) -> Voter | None:
         return next((v for v in self.voters if v.node == node), None)
@@ -445,6 +446,7 @@ class CreateArray:
     bitmap: bool = added(True)
     owner: NodeId | None = added(None, since=4)  # exclusive, and active on this node
     slot_count: int = added(64, since=5)  # fewer if the data offset leaves no room for all
+    unreadable: Ranges = added((), since=6)  # the members hold filler there, from an earlier array
 
 
 @dataclass(frozen=True, slots=True)
@@ -865,6 +867,15 @@ class ForgetArray:
 
 
 @dataclass(frozen=True, slots=True)
+class ForgetWriter:
+    """No metadata write of this former writer can land any more. The writer's own."""
+
+    SINCE: ClassVar[int] = 6
+
+    life: Life
+
+
+@dataclass(frozen=True, slots=True)
 class EraseDevice:
     """--zero-superblock: what md and a cluster left on a device that no array has. Done by the
     writer; the commit only says so.
@@ -936,7 +947,7 @@ ArrayChange = (
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness
-ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure
+ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure | ForgetWriter
 Change = ArrayChange | ClusterChange
 
 

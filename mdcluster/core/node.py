@@ -65,11 +65,13 @@ from mdcluster.core.features import required_level
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.deferred_fences import DeferredFences
 from mdcluster.core.leader.foresight import Foresight
+from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.keeper import DEGRADED_WAIT_MS, Keeper
 from mdcluster.core.leader.leave_records import LeaveRecords
 from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.sites import SiteKeeper
+from mdcluster.core.leader.write_paths import WritePaths
 from mdcluster.core.ledger import Ledger
 from mdcluster.core.local.asks import ASKS_MAX, Asks
 from mdcluster.core.local.block_sizes import BlockSizes
@@ -296,6 +298,11 @@ class Node:
         self.commits = Commits(env, self.ledger, self.election, self.membership, self.writer)
         self.preparing.commits = self.commits
         self.preparing.degraded_wait_ms = lambda: self.keeper.degraded_wait_ms
+        self.former_writers = FormerWriters(
+            env, self.ledger, self.membership, outlives=self._outlives
+        )
+        self.preparing.late_writers = lambda: self.former_writers.answering
+        self.write_paths = WritePaths(env, self.rounds, lambda to: self.commits.own(HandOver(to)))
         self.deferred_fences = DeferredFences(self)
         self.sites = SiteKeeper(self)
         self.leave_records = LeaveRecords(self)
@@ -358,13 +365,14 @@ class Node:
         self.departures.behind &= not self.election.ready  # a writer has every commit
         if self.election.handing_over is None:
             self.departures.try_stop()
-        self.feeding.tend(self.membership.io_lease_until_ms)
         self.witness.tend()
         effects = self.env.take_effects()
         for effect in effects:
             self.responder.pauses.note(effect)
             if isinstance(effect, GATED):
                 self.gated += 1
+        self.feeding.tend(self.membership.io_lease_until_ms, writing=self.is_writing)
+        effects += self.env.take_effects()
         at_ms = self.env.timers.next_ms
         if at_ms is not None:
             effects.append(SetTimer(at_ms))
@@ -440,7 +448,8 @@ class Node:
         self.departures.behind &= msg.behind
         if msg.granted_ask:
             self.read_leases.on_grant(msg.term)
-        self.membership.on_beat(sender, msg, self.replica.digest, self.lines_digest)
+        digests = self.replica.digest, self.lines_digest
+        self.membership.on_beat(sender, msg, *digests, writing=self.is_writing)
 
     def on_advice(self, sender: Life, msg: Advice) -> None:
         self.read_leases.on_advice(msg)
@@ -672,6 +681,11 @@ class Node:
         return not self.gated
 
     # --- for people and checkers --------------------------------------------------------
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a write that has passed this node's gate may still land."""
+        return bool(self.gated) or self.env.has_metadata_write()
 
     @property
     def role(self) -> str:

@@ -64,6 +64,8 @@ def to_preempt(node: "Node", life: Life) -> Targets:
             arrays.append(frozenset(members_at_risk(node, state)))
         elif state.running:
             others |= {m.device for m in state.writable}
+    if not arrays and others and life in node.ledger.cluster.writers:
+        arrays.append(frozenset(others))  # it is being fenced for its metadata writes
     required = frozenset().union(*arrays)
     committed = (track.committed.state for track in node.commits.tracks.values() if track.committed)
     deferred = {d for s in committed if isinstance(s, ArrayState) for d in deferred_for(s, life)}

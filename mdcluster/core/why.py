@@ -13,6 +13,7 @@ from mdcluster.core.leader.sync_order import due_sync
 from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life, MemberState
 from mdcluster.core.quorum.explain import shortfall
+from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.arrays import LAST_IS_LOST, free_slots
 from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import survives_without
@@ -167,6 +168,11 @@ def _of_changes(node: "Node", track: Track) -> Iterator[Wait]:
     state = state_of(track)
     if track.stage is not Stage.IDLE:
         yield _in_stage(node, track)
+    for device, why in track.unwritten if isinstance(state, ArrayState) and state.running else ():
+        text = f"the writer {node.env.name} cannot write the superblock of {device}: {why}"
+        ends = "the writer can access the member, or you move the role: mdcadm --transfer NODE"
+        if reason_of(why).code == Code.UNAVAILABLE:
+            yield Wait(track.key, Cause.SUPERBLOCKS, text, (node.env.name, device), ends)
     if isinstance(state, ArrayState) and state.released:
         yield _of_release(state)
     for commit in track.open[:1]:

@@ -4,6 +4,7 @@ What it decides has files of its own (commits.py, keeper.py, preparing.py, round
 here one of them hears what comes of another.
 """
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from mdcluster.core.env import TimerKey
@@ -34,9 +35,10 @@ from mdcluster.core.reservations import is_outsiders_failure
 from mdcluster.core.rules.exclusive import displaced, is_activation
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.unowned import needs_stopped
-from mdcluster.core.rules.voters import birth
+from mdcluster.core.rules.voters import birth, with_writer
 
 if TYPE_CHECKING:
+    from mdcluster.core.leader.former_writers import FormerWriters
     from mdcluster.core.node import Node
     from mdcluster.core.upgrade import Upgrade
 
@@ -67,7 +69,11 @@ class Writer:
             newest = {**newest, CLUSTER_KEY: first}
         cluster = newest[CLUSTER_KEY].state
         assert isinstance(cluster, ClusterState)
+        predecessor, term = self._node.election.transferred or (None, 0)
+        finished = predecessor if term == self._node.ledger.term else None
+        cluster = with_writer(cluster, self._node.me, finished)
         newest = without_gone(newest, cluster)
+        newest[CLUSTER_KEY] = replace(newest[CLUSTER_KEY], state=cluster)
         self._node.rounds.begin_term(self._node.ledger.term)
         self._node.keeper.begin_term()
         self._node.commits.begin_term(newest[k] for k in sorted(newest))
@@ -83,6 +89,8 @@ class Writer:
         self._node.rounds.end_term()
         self._node.foresight.end_term()
         self._node.deferred_fences.end_term()
+        self._node.former_writers.end_term()
+        self._node.write_paths.end_term()
         self._node.sites.end_term()
         self._node.leave_records.end_term()
         self._node.membership.end_term()
@@ -102,6 +110,8 @@ class Writer:
             self._node.sites.tend()
             self.upgrade.tend()
             self._node.witness_setup.tend()
+            if step := self._node.former_writers.next_step():
+                self._node.commits.own(step)
 
     def on_beat_timer(self, _: TimerKey) -> None:
         self._node.membership.beat()
@@ -128,6 +138,7 @@ class Writer:
         if not self._node.election.is_writer:
             return
         was_open = self._node.election.has_lease
+        self._node.former_writers.on_heartbeat(sender, writing=msg.writing)
         self._node.membership.on_beat_ack(sender, msg)
         if not was_open and self._node.election.has_lease:
             self._node.commits.gate_opened()
@@ -155,6 +166,18 @@ class Writer:
 
     def on_vouched(self, life: Life) -> None:
         self._node.deferred_fences.confirm(life)
+        if self._node.election.is_writer and life != self._node.me:
+            self._node.former_writers.on_confirmed_dead(life)
+
+    @property
+    def former_writers(self) -> "FormerWriters":
+        return self._node.former_writers
+
+    def seek_write_path(self, state: ArrayState, stamp: Stamp) -> bool:
+        """Whether a commit that no surviving member has taken waits for another writer."""
+        node = self._node
+        others = node.preparing.candidates().intersection(state.running) - {node.me}
+        return node.write_paths.seek(state, stamp, others, node.commits.gate_opened)
 
     def is_harmless(self, state: ArrayState, life: Life) -> bool:
         return self._node.deferred_fences.is_harmless(state, life)
@@ -166,7 +189,8 @@ class Writer:
         cut_off = membership.is_shut_out(sender) or membership.is_kept_out(sender.node)
         if cut_off and isinstance(msg.change, FailMember):
             return  # the fence itself may cause its I/O errors
-        if self._node.election.is_writer:
+        # A delayed copy must not be committed after another writer has refused the proposal.
+        if self._node.election.is_writer and msg.term == self._node.ledger.term:
             ask = Ask(msg.proposal, msg.change, msg.force, sender.node)
             if is_outsiders_failure(self._node, sender, msg):
                 self._node.commits.answer(ask, "refused", "this node no longer runs the array")
@@ -299,6 +323,6 @@ class Writer:
             self._node.election.stand_down("the transfer of the writer role timed out")
 
     def try_give_word(self) -> None:
-        if self._node.election.handing_over is not None and not self._node.gated:
+        if self._node.election.handing_over is not None and not self._node.is_writing:
             self._node.env.timers.cancel(("handover",))
             self._node.election.give_word()

@@ -106,7 +106,8 @@ class SyncStep:
     what it can see, or raises. mismatched: sectors that a check or a repair found different in
     this stretch, on each member for itself (the kernel's mismatch_cnt counts whole requests of
     up to 64 KiB). unreadable: sectors of the array that no member in sync could supply. Unless
-    `set_unreadable` has named them all, the stretch is not complete and its bits stay.
+    `set_unreadable` has named them all, a stretch that would bring a recovering member poison is
+    not complete, and its bits stay.
     """
 
     position_sectors: int

@@ -2,11 +2,12 @@
 
 Poison stands for a sector whose data is missing: in a buffer where a read has failed, and on a
 member that was recovered without that sector. Any write replaces it, so every node can tell by
-itself whether an unreadable sector has been rewritten.
+itself whether an unreadable sector has been rewritten. Outside the committed unreadable ranges no
+member holds poison, so the same bytes are an application's data there.
 """
 
 import errno
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from mdcluster.core import ranges
@@ -17,6 +18,25 @@ SECTOR_BYTES: Final = 512
 PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
 """Of a read, while the rest of the disk can be read."""
+_ALL: Final = ((0, 1 << 64),)
+
+
+class Unread(bytes):
+    """The content of a copy, with poison in the `failed` sectors of the array."""
+
+    failed: Ranges = ()
+
+    @classmethod
+    def of(cls, lo_sectors: int, hi_sectors: int) -> "Unread":
+        self = cls(poison(lo_sectors, hi_sectors))
+        self.failed = ((lo_sectors, hi_sectors),)
+        return self
+
+    @classmethod
+    def joined(cls, parts: Sequence[bytes]) -> "Unread":
+        self = cls(b"".join(parts))
+        self.failed = ranges.union(*map(_failed, parts))
+        return self
 
 
 class Salvage(NamedTuple):
@@ -34,33 +54,64 @@ def poison(lo_sectors: int, hi_sectors: int) -> bytes:
     return b"".join(line.ljust(SECTOR_BYTES, b"\xde") for line in lines)
 
 
-def has_poison(lo_sectors: int, data: bytes | memoryview) -> bool:
-    return any(one == poison(n, n + 1) for n, one in enumerate(_sectors(data), lo_sectors))
+def has_poison(lo_sectors: int, data: bytes | memoryview, listed: Ranges = _ALL) -> bool:
+    numbered = enumerate(_sectors(data), lo_sectors)
+    return any(one == poison(n, n + 1) and ranges.overlaps(listed, n, n + 1) for n, one in numbered)
 
 
-def salvage(lo_sectors: int, copies: Sequence[bytes], kind: SyncKind, unit_sectors: int) -> Salvage:
-    """Each sector from the first copy that has it. unit_sectors: the smallest write."""
+def salvage(
+    lo_sectors: int,
+    copies: Sequence[bytes],
+    kind: SyncKind,
+    unit_sectors: int,
+    listed: Ranges = _ALL,
+) -> Salvage:
+    """Each sector from the first copy that has it.
+
+    unit_sectors: the smallest write. listed: where a member may hold poison.
+    """
+    doubtful = [ranges.union(listed, _failed(copy)) for copy in copies]
     chosen: list[bytes] = []
     lost: list[tuple[int, int]] = []
     writes: list[list[tuple[int, int]]] = [[] for _ in copies]
     mismatched = 0
     for n, versions in enumerate(zip(*map(_sectors, copies), strict=True), lo_sectors):
         missing = poison(n, n + 1)
-        good = next((one for one in versions if one != missing), missing)
-        chosen.append(good)
-        if good is missing:
+        found = [
+            None if one == missing and ranges.overlaps(where, n, n + 1) else one
+            for one, where in zip(versions, doubtful, strict=True)
+        ]
+        good = next((one for one in found if one is not None), None)
+        chosen.append(good or missing)
+        if good is None:
             lost.append((n, n + 1))
         unit = n - (n - lo_sectors) % unit_sectors
-        for one, to_write in zip(versions, writes, strict=True):
-            differs = one not in (good, missing)
+        for one, to_write in zip(found, writes, strict=True):
+            differs = one not in (good, None)
             mismatched += differs and kind in LOOKING
             # Like md, every kind of sync repairs a bad sector; only some make the copies equal.
             equalizes = kind not in (SyncKind.CHECK, SyncKind.RECOVER)
-            if (differs and equalizes) or (one == missing and good is not missing):
+            if (differs and equalizes) or (one is None and good is not None):
                 to_write.append((unit, unit + unit_sectors))
     return Salvage(
         b"".join(chosen), ranges.union(lost), [ranges.union(one) for one in writes], mismatched
     )
+
+
+def for_recovering(lo_sectors: int, found: Salvage, kind: SyncKind, unit_sectors: int) -> Ranges:
+    """What a recovering member gets. A repair brings it no poison, so that needs no listing."""
+    whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR_BYTES),)
+    if kind not in LOOKING:
+        return whole
+    return ranges.difference(whole, _whole_units(found.unreadable, lo_sectors, unit_sectors))
+
+
+def _whole_units(spans: Ranges, origin: int, unit: int) -> Iterable[tuple[int, int]]:
+    return ((lo - (lo - origin) % unit, hi + (origin - hi) % unit) for lo, hi in spans)
+
+
+def _failed(copy: bytes) -> Ranges:
+    return copy.failed if isinstance(copy, Unread) else ()
 
 
 def _sectors(data: bytes | memoryview) -> list[bytes]:

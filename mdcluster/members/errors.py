@@ -21,3 +21,7 @@ class NewerFoundError(MembersError):
 
 class OldCopyError(MembersError):
     """A member shows no commit as new as one that was written to it: it was put back in time."""
+
+
+class OverwrittenError(MembersError):
+    """Someone else has written to the member (evidence.py); nothing was written."""

@@ -11,7 +11,8 @@ from itertools import islice
 from uuid import UUID
 
 from mdcluster.config.settings import PARTITIONS
-from mdcluster.core.model import ArrayId, DeviceId, Stamp
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Entry, Stamp
+from mdcluster.core.ranges import Ranges
 from mdcluster.members.disks import is_covered, is_path_of, listed, multipath_wwids
 from mdcluster.members.errors import MembersError
 from mdcluster.members.nonceblock import (
@@ -22,7 +23,7 @@ from mdcluster.members.nonceblock import (
 )
 from mdcluster.members.proof import is_late_release
 from mdcluster.members.signatures import contents, tail_signature_bytes, witness_id
-from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.cluster_area import Header, has_header_of
 from mdcluster.metadata.device import DeviceReader
 from mdcluster.metadata.errors import (
     MetadataError,
@@ -30,7 +31,7 @@ from mdcluster.metadata.errors import (
     NoSuperblockError,
     UnsupportedError,
 )
-from mdcluster.metadata.scan import MAX_DEVICES, read_member
+from mdcluster.metadata.scan import MAX_DEVICES, header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
 
 Identity = tuple[int, int]
@@ -67,6 +68,9 @@ class Look:
     witness: str = ""  # its ID, if it is a quorum disk
     late_release: bool = False  # its superblock is plain only because of a late write
     tail_signature_bytes: int | None = None  # where `foreign` has one near the end
+    lost_header: bool = False  # it has a cluster's superblock, but something replaced the header
+    last_commit: Entry | None = None  # in its rings; read only where the superblock may mislead
+    outdated: bool = False  # a member in sync that lacks a commit which was written to it
     device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
 
     def __post_init__(self) -> None:
@@ -82,10 +86,18 @@ class Look:
 
     @property
     def overwritten(self) -> tuple[ArrayId, DeviceId] | None:
-        """The member whose cluster area it has, while something else replaced the superblock."""
+        """The member that it is, while something else replaced its superblock or its header."""
+        if self.superblock is not None and self.lost_header:
+            return _ids(self.superblock.set_uuid, self.superblock.device_uuid)
         if self.superblock is not None or self.header is None or self.other_cluster:
             return None
         return _ids(self.header.array_uuid, self.header.device_uuid)
+
+    @property
+    def unreadable(self) -> Ranges:
+        """The sectors of the array where it may hold filler, by its last commit."""
+        state = self.last_commit.state if self.last_commit else None
+        return state.unreadable if isinstance(state, ArrayState) else ()
 
     @property
     def taken_for(self) -> DeviceId | None:
@@ -175,6 +187,7 @@ def look(path: str, *, probe: bool = True) -> Look:
             unknown = probe and member.superblock is None and bool(foreign or in_md)
             tail_bytes = tail_signature_bytes(device) if unknown else None
             block_bytes = device.block_bytes
+            lost_header = member.header is None and _lacks_header(device, member.superblock)
             witness = witness_id(device) if not in_md and member.superblock is None else ""
     except MembersError as error:
         return Look(path, problem=str(error))
@@ -194,7 +207,15 @@ def look(path: str, *, probe: bool = True) -> Look:
         witness=witness,
         late_release=is_late_release(path, member.superblock, member.header, used_since),
         tail_signature_bytes=tail_bytes,
+        lost_header=lost_header,
     )
+
+
+def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
+    if superblock is None or not superblock.guarded:
+        return False
+    copies = device.read_steady(lambda: header_copies(device, []))
+    return not has_header_of(copies, superblock.set_uuid, superblock.device_uuid)
 
 
 def _of_md(problems: Sequence[MetadataError]) -> str:

@@ -9,6 +9,7 @@ written": the core asks again when it has a lease.
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -33,6 +34,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.forks import is_switch
+from mdcluster.core.rules.old_copies import least_stamp
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
 from mdcluster.gate import Gate, GateShutError
@@ -53,14 +55,17 @@ from mdcluster.members.errors import (
     MembersError,
     NewerFoundError,
     OldCopyError,
+    OverwrittenError,
     WrongDeviceError,
 )
+from mdcluster.members.evidence import Expected, expected_of, foreign_write
 from mdcluster.members.forks import Forks
 from mdcluster.members.leave_records import LeaveRecordStore
 from mdcluster.members.look import Identity, Look, hold, identity_of
 from mdcluster.members.nonces import Marked, mark, objection, unmark
 from mdcluster.members.ownership import Ownership, adopted_reason, other_cluster
 from mdcluster.members.projection import uuid_of
+from mdcluster.members.records import read_last_commit
 from mdcluster.members.registry import Registry
 from mdcluster.members.slots import zero_slot
 from mdcluster.metadata.errors import WriteRejectedError
@@ -87,7 +92,8 @@ class Members:
 
     patterns: Settings.driver.members. entries: the newest entries of this node by key, read
     whenever the cluster's identity or the other arrays matter. in_use, places: as for the Registry.
-    alone: whether this is the only daemon on this machine.
+    alone: whether this is the only daemon on this machine. projected: the commit that every member
+    of an array is known to have got.
     """
 
     def __init__(
@@ -104,7 +110,10 @@ class Members:
         alone: Callable[[], bool] = lambda: True,
         in_use_by: Callable[[ArrayId], Mapping[DeviceId, Identity]] | None = None,
         ownership: Ownership | None = None,
+        projected: Callable[[ArrayId], Stamp] = lambda _: ZERO,
     ) -> None:
+        self._projected = projected
+        self._writes: set[object] = set()  # gated, and under way in some thread
         self._me = me
         self._gate = gate
         self._timing = timing
@@ -147,6 +156,39 @@ class Members:
         """Blocking. Every write to a device that is already a member goes through here."""
         self._ownership.check(path)
         return write()
+
+    def _if_intact(self, path: str, expected: Expected, write: Callable[[], T]) -> T:
+        """Blocking. A new superblock must not hide that someone else has written to the member."""
+        self._ownership.check(path)
+        if why := foreign_write(path, expected):
+            raise OverwrittenError(why)
+        return write()
+
+    async def _gated(self, path: str, write: Callable[[], T]) -> T:
+        """Every write that asks the gate runs here, so that a late one is known."""
+
+        def counted() -> T:
+            self._writes.add(write)
+            try:
+                return write()
+            finally:
+                self._writes.discard(write)
+
+        return await self.workers.run(path, self._timing.write_deadline_ms, counted)
+
+    def is_writing(self) -> bool:
+        return bool(self._writes)
+
+    def expected(self, array: ArrayId) -> dict[DeviceId, Expected]:
+        """What the members must show that md has open here, and that the cluster writes to."""
+        entry, opened = self._entries().get(array), self._in_use_by(array)
+        if entry is None or not isinstance(entry.state, ArrayState) or entry.state.released:
+            return {}
+        return {
+            m.device: expected_of(entry.state, m, self._projected(array), opened[m.device])
+            for m in entry.state.writable
+            if m.device in opened
+        }
 
     async def _refuse_adopted(self, paths: Iterable[str]) -> None:
         deadline_ms, check = self._timing.probe_deadline_ms, self._ownership.check
@@ -201,6 +243,34 @@ class Members:
             for name, seen in zip(names, looks, strict=True)
         }
 
+    async def with_history(self, looks: Mapping[str, Look]) -> dict[str, Look]:
+        """Add the last commit in each disk's rings, which takes megabytes of reading.
+
+        A disk without a header is read as a member of the same array as the others.
+        """
+        shared = next((seen.header for seen in looks.values() if seen.header), None)
+
+        async def add(seen: Look) -> Look:
+            if (header := seen.header or shared) and not seen.problem:
+                with suppress(AccessLateError):
+                    read = partial(read_last_commit, seen.path, header)
+                    found = await self.workers.run(
+                        seen.path, self._timing.prepare_deadline_ms, read
+                    )
+                    seen = replace(seen, last_commit=found)
+            return replace(seen, outdated=self._is_outdated(seen))
+
+        return dict(zip(looks, await asyncio.gather(*map(add, looks.values())), strict=True))
+
+    def _is_outdated(self, seen: Look) -> bool:
+        newest = max(seen.stamp or ZERO, seen.last_commit.stamp if seen.last_commit else ZERO)
+        return any(
+            newest < least_stamp(state, member, self._projected(state.uuid))
+            for state in self.arrays()
+            for member in state.in_sync
+            if seen.left_by == (state.uuid, member.device)
+        )
+
     async def present(self) -> dict[DeviceId, str]:
         """Every device that shows itself on this node right now, clones left out."""
         places = [one.device for one in await self.registry.scan() if one.device is not None]
@@ -209,12 +279,14 @@ class Members:
 
     # --- WriteSuperblocks -------------------------------------------------------------------
 
-    async def write_superblocks(self, entry: Entry, projected: Stamp = ZERO) -> Written:
+    async def write_superblocks(
+        self, entry: Entry, projected: Stamp = ZERO, *, late_writes: bool = False
+    ) -> Written:
         """Own ring record, then superblock, on all members but the faulty: written, failed.
 
         A member in sync that shows nothing as new as `projected` is an old copy, and fails. One
         that another cluster has adopted fails with Code.CONFLICT, one that may only be out of reach
-        with Code.UNAVAILABLE.
+        with Code.UNAVAILABLE. For the other codes and `late_writes`, see `WriteSuperblocks`.
 
         Both are empty if the gate is shut: nothing may be said of any member then. MembersError
         if this node must not or cannot write whatever the member.
@@ -224,7 +296,7 @@ class Members:
             return (), ()
         writing = Writing(entry, state, self._cluster(), self._me, self._now_s(), projected)
         check_writing(writing)
-        calls = (self._write_one(member, writing) for member in state.writable)
+        calls = (self._write_one(member, writing, late_writes) for member in state.writable)
         answers = await asyncio.gather(*calls, return_exceptions=True)
         pairs = []
         for member, answer in zip(state.writable, answers, strict=True):
@@ -236,29 +308,36 @@ class Members:
         written = tuple(member.device for member, why in pairs if not why)
         return written, tuple((member.device, why) for member, why in pairs if why)
 
-    async def _write_one(self, member: Member, writing: Writing) -> str:
+    async def _write_one(self, member: Member, writing: Writing, late_writes: bool) -> str:
         """'' if written, or why not; raises what is no fault of the member."""
         device = member.device
         memo = self._memos.pop(device, None)
-        if memo is not None and self._in_use_by(writing.state.uuid).get(device) != memo.identity:
+        opened = self._in_use_by(writing.state.uuid).get(device)
+        if memo is not None and opened != memo.identity:
             memo = None  # nobody has it open here: it may be another disk by now
-        deadline_ms, check = self._timing.write_deadline_ms, self._gate.check
+        check, held = self._gate.check, self._held(writing.state.uuid, device) is not None
         try:
             path = await self.registry.find(device)
+            if late_writes and not (memo or held) and await self._is_being_claimed(path, device):
+                return Reason(Code.BUSY, f"{path} was claimed by a former writer")
             if writing.state.released:
                 call = partial(release_member, path, member, writing, check)
-                await self.workers.run(path, deadline_ms, partial(self._if_ours, path, call))
+                await self._gated(path, partial(self._if_ours, path, call))
             else:
-                held = self._held(writing.state.uuid, device) is not None
+                expected = expected_of(writing.state, member, writing.projected, opened)
                 write = partial(write_member, path, member, writing, memo, check, held=held)
-                checked = partial(self._if_ours, path, write)
-                self._memos[device] = await self.workers.run(path, deadline_ms, checked)
+                checked = partial(self._if_intact, path, expected, write)
+                self._memos[device] = await self._gated(path, checked)
         except (GateShutError, NewerFoundError):
             raise
         except AdoptedError as error:
             return Reason(Code.CONFLICT, str(error))
         except AccessLateError as error:
             return Reason(Code.UNAVAILABLE, str(error))
+        except OverwrittenError as error:
+            if opened is None:
+                self.registry.forget(device)  # another disk may have taken its path
+            return Reason(Code.INVALID, str(error))
         except MdclusterError as error:
             self.registry.forget(device)  # looked for again, should it have moved
             answered = isinstance(error, WrongDeviceError | OldCopyError | WriteRejectedError)
@@ -267,6 +346,11 @@ class Members:
             self._let_go(writing.state.uuid, device)  # or our own md could not take it
         self._settled(writing.state.uuid, device)
         return ""
+
+    async def _is_being_claimed(self, path: str, device: DeviceId) -> bool:
+        """Whether its first write, which erases signatures in the data area, is still to come."""
+        seen = await self.registry.look(path, probe=False)
+        return seen.nonce is not None and not (seen.device == device and seen.left_by)
 
     @property
     def _marks(self) -> list[Marked]:
@@ -435,7 +519,7 @@ class Members:
         )
         call = partial(mark, seen, array, member, self._gate.check, exclusive=not attached)
         try:
-            marked = await self.workers.run(member.path, self._timing.write_deadline_ms, call)
+            marked = await self._gated(member.path, call)
         except MdclusterError as error:
             return str(error)
         self._memos.pop(member.device, None)
@@ -447,17 +531,16 @@ class Members:
         return await self._unmark(self._marked.pop(op, []))
 
     async def _unmark(self, marked: Sequence[Marked]) -> str:
-        check, deadline_ms = self._gate.check, self._timing.write_deadline_ms
-        calls = (self._say(one.path, deadline_ms, partial(unmark, one, check)) for one in marked)
+        calls = (self._say(one.path, partial(unmark, one, self._gate.check)) for one in marked)
         problems = [why for why in await asyncio.gather(*calls) if why]
         for one in marked:
             self.registry.forget(DeviceId(str(one.nonce.device)))
         return "; ".join(problems)
 
-    async def _say(self, path: str, deadline_ms: int, call: Callable[[], None]) -> str:
+    async def _say(self, path: str, call: Callable[[], None]) -> str:
         """'' if it went well, why not otherwise."""
         try:
-            await self.workers.run(path, deadline_ms, call)
+            await self._gated(path, call)
         except MdclusterError as error:
             return str(error)
         return ""
@@ -478,7 +561,7 @@ class Members:
         if why := why or ("" if force else await self.forks.refusal(seen[0])):
             return why
         call = partial(erase, seen[0], self._gate.check)
-        why = await self._say(seen[0].path, self._timing.write_deadline_ms, call)
+        why = await self._say(seen[0].path, call)
         self._memos.pop(device, None)
         self.registry.forget(device)
         return why
@@ -538,6 +621,8 @@ class Members:
             self.registry.remember(claim.device, seen[0].path, seen[0].identity)
             why = _otherwise_named(seen[0], claim) if named else ""
             why = why or _plain(seen[0], claim) or self._foreign(seen[0], claim)
+            if seen[0].lost_header and not claim.nonce:
+                why = why or _overwritten(seen[0], self.arrays())
             why = why or self._outgrown(seen[0], claim)
             if why := why or await self._busy(seen[0], claim):
                 missing.append((claim.device, why))
@@ -678,7 +763,7 @@ class Members:
             return str(error)
         call = partial(zero_slot, path, state, member, index, check)
         checked = partial(self._if_ours, path, call)
-        return await self._say(path, self._timing.write_deadline_ms, checked)
+        return await self._say(path, checked)
 
     # --- ProbeMember ------------------------------------------------------------------------
 
@@ -687,7 +772,8 @@ class Members:
         try:
             path = await self.registry.find(device)
             ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
-            call = partial(self._if_ours, path, partial(probe_member, path, *ids))
+            expected = Expected(state.uuid, device, ZERO, None)
+            call = partial(self._if_intact, path, expected, partial(probe_member, path, *ids))
             return await self.workers.run(path, self._timing.probe_deadline_ms, call)
         except MdclusterError as error:
             return str(error)
@@ -722,8 +808,8 @@ def _overwritten(seen: Look, arrays: Sequence[ArrayState]) -> str:
     array, device = seen.overwritten
     name = next((state.name for state in arrays if state.member(device)), array)
     return (
-        f"the superblock on {seen.path} was overwritten; if nothing has written to its data, "
-        f"rewrite it with mdcadm --assemble --force {name}, followed by all members"
+        f"the superblock on {seen.path} was overwritten; mdcadm --assemble --force {name}, "
+        "followed by all members, recovers it from an intact one, or accepts a last copy"
     )
 
 

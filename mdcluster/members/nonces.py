@@ -104,10 +104,10 @@ def _too_small(member: NewMember, seen: Look) -> str:
 def _exchanged(array: ArrayId, member: NewMember, seen: Look) -> str:
     """Of a re-add: it has to be the very member, with all that it had, unless mdadm has written
     to it."""
-    if (seen.array, seen.device) == (array, member.device):
+    if (seen.array, seen.device) == (array, member.device) and not seen.lost_header:
         return f"{member.path}: {seen.plain}" if seen.plain else ""
     return (
-        f"{member.path} does not have that member's superblock: it was wiped or exchanged; "
+        f"{member.path} does not have that member's metadata: it was wiped or exchanged; "
         "--remove the member, then --add this device"
     )
 

@@ -1,23 +1,26 @@
-"""Saves what a re-added member holds in sectors that its mirror cannot read.
+"""Saves what a recovering member holds in sectors that no member in sync can supply.
 
-The recovery overwrites those sectors with poison, since the bitmaps cannot rule out a write while
-the member was away. They may still be the only copy, which only an administrator can judge.
+The recovery overwrites those sectors with poison, since nothing rules out a write while the member
+was away. They may still be the only copy, which only an administrator can judge.
 """
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import partial
+from itertools import count, groupby
 from pathlib import Path
 from typing import Final
 
-from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
-from mdcluster.core.ranges import Ranges
+from mdcluster.core.model import ArrayState, DeviceId, Member
+from mdcluster.core.ranges import Ranges, intersection
+from mdcluster.core.rules.loss import only_copies
 from mdcluster.files import sync_dir
 from mdcluster.md.raid import geometry_of
-from mdcluster.md.salvage import SECTOR_BYTES, has_poison
+from mdcluster.md.salvage import PAGE_SECTORS, SECTOR_BYTES, poison
 from mdcluster.metadata.device import DeviceReader
-from mdcluster.metadata.errors import MetadataError
+from mdcluster.metadata.errors import DeviceError, MetadataError
 from mdcluster.workers import AccessLateError, Workers
 
 log = logging.getLogger(__name__)
@@ -35,29 +38,32 @@ class OverwrittenSectors:
     async def save(self, state: ArrayState, new: Ranges, paths: Mapping[DeviceId, str]) -> None:
         """Before the driver learns of these ranges. A failure does not stop the recovery."""
         for member in state.members:
-            returns = member.state is MemberState.RECOVERING and member.by_bitmap
-            if not returns or (path := paths.get(member.device)) is None:
+            spans = intersection(new, only_copies(state, member))
+            if not spans or (path := paths.get(member.device)) is None:
                 continue
             try:
                 await self._workers.run(
-                    path, DEADLINE_MS, partial(self._save, state, new, member, path)
+                    path, DEADLINE_MS, partial(self._save, state, spans, member, path)
                 )
             except (AccessLateError, MetadataError, OSError) as error:
                 log.warning("array %s: cannot save old data of %s: %s", state.name, path, error)
 
-    def _save(self, state: ArrayState, new: Ranges, member: Member, path: str) -> None:
-        pieces = (piece for span in new for piece in geometry_of(state).pieces(*span))
+    def _save(self, state: ArrayState, spans: Ranges, member: Member, path: str) -> None:
         with DeviceReader(path) as reader:
-            for piece in pieces:
-                for copy in (copy for copy in piece.copies if copy.role == member.role):
-                    at_bytes = (member.data_offset_sectors + copy.offset_sectors) * SECTOR_BYTES
-                    data = reader.read(at_bytes, piece.length_sectors * SECTOR_BYTES)
-                    if not has_poison(piece.lo_sectors, data):  # else the writer was faster
-                        self._write(state, piece.lo_sectors, member, data)
+            found = [
+                (sector, data)
+                for sector, data in _sectors(reader, state, spans, member)
+                if data != poison(sector, sector + 1)  # else the writer was faster
+            ]
+        for _, run in groupby(enumerate(found), lambda one: one[1][0] - one[0]):
+            sectors, contents = zip(*(one for _, one in run), strict=True)
+            if any(data := b"".join(contents)):  # a blank disk has nothing to lose
+                self._write(f"{state.name}.{sectors[0]}.{member.device}", data)
 
-    def _write(self, state: ArrayState, sector: int, member: Member, data: bytes) -> None:
+    def _write(self, name: str, data: bytes) -> None:
         self._folder.mkdir(mode=0o700, exist_ok=True)
-        target = self._folder / f"{state.name}.{sector}.{member.device}"
+        names = (self._folder / (f"{name}.{n}" if n > 1 else name) for n in count(1))
+        target = next(one for one in names if not one.exists() or one.read_bytes() == data)
         unfinished = target.with_name(f".{target.name}")
         with unfinished.open("wb") as file:
             file.write(data)
@@ -67,7 +73,22 @@ class OverwrittenSectors:
         for folder in (self._folder, self._folder.parent):  # before the only other copy goes
             sync_dir(folder)
         log.warning(
-            "array %s: sector %d is unreadable; the re-added member's data for it, which may be "
-            "outdated, is saved in %s",
-            *(state.name, sector, target),
+            "a recovering member's data for unreadable sectors, which may be outdated, is saved "
+            "in %s",
+            target,
         )
+
+
+def _sectors(
+    reader: DeviceReader, state: ArrayState, spans: Ranges, member: Member
+) -> Iterator[tuple[int, bytes]]:
+    """Each readable sector of the array that the member holds there, with its content."""
+    for piece in (piece for span in spans for piece in geometry_of(state).pieces(*span)):
+        for copy in (copy for copy in piece.copies if copy.role == member.role):
+            shift = member.data_offset_sectors + copy.offset_sectors - piece.lo_sectors
+            for lo in range(piece.lo_sectors, piece.hi_sectors, PAGE_SECTORS):
+                length = min(PAGE_SECTORS, piece.hi_sectors - lo)
+                with suppress(DeviceError):
+                    page = reader.read((lo + shift) * SECTOR_BYTES, length * SECTOR_BYTES)
+                    for n in range(length):
+                        yield lo + n, page[n * SECTOR_BYTES : (n + 1) * SECTOR_BYTES]

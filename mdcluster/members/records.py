@@ -3,7 +3,11 @@
 from mdcluster.core.model import ArrayState, Entry
 from mdcluster.core.rules.statecheck import validate
 from mdcluster.errors import MdclusterError
-from mdcluster.metadata.scan import Member
+from mdcluster.metadata.cluster_area import Header
+from mdcluster.metadata.device import DeviceReader
+from mdcluster.metadata.errors import MetadataError
+from mdcluster.metadata.rings import decode_ring
+from mdcluster.metadata.scan import Member, read_ring
 from mdcluster.wire.codec import Codec
 
 ENTRY_CODEC = Codec([Entry])
@@ -20,3 +24,20 @@ def last_commit(member: Member) -> Entry | None:
         if isinstance(entry.state, ArrayState) and not validate(entry.state):
             return entry
     return None
+
+
+def read_last_commit(path: str, header: Header) -> Entry | None:
+    """The same from the disk. The header may be another member's, if the disk's own was erased."""
+    try:
+        with DeviceReader(path) as reader:
+            rings = tuple(
+                decode_ring(
+                    read_ring(reader, header.area.ring_offset_bytes(n), []), n, header, path
+                )
+                for n in range(
+                    header.area.ring_count if header.area.end_bytes <= reader.size_bytes else 0
+                )
+            )
+    except MetadataError:
+        return None
+    return last_commit(Member(path, rings=rings))

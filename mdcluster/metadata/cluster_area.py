@@ -263,6 +263,13 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
     )
 
 
+def has_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
+    """Whether one may be this member's. A torn or unreadable one may; nothing is verified."""
+    ids = array.bytes, device.bytes
+    own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)
+    return any(own) or not all(copies)
+
+
 def newest_header(
     copies: Sequence[bytes], path: str
 ) -> tuple[Header | None, tuple[MetadataError, ...]]:

@@ -19,7 +19,6 @@ from mdcluster.control.verbs import (
     EraseArgs,
     GrowArgs,
     MemberArgs,
-    MemberStep,
     NodeArgs,
     ReleaseArgs,
     ReplaceArgs,
@@ -33,7 +32,6 @@ from mdcluster.core.model import (
     ArrayState,
     BeginSync,
     BindVoter,
-    Change,
     ClusterState,
     DeviceId,
     EraseDevice,
@@ -48,7 +46,6 @@ from mdcluster.core.model import (
     ReleaseArray,
     RemoveMember,
     ReplaceMember,
-    RestoreSuperblocks,
     SetBitmap,
     SetPaused,
     SetRaidDisks,
@@ -69,6 +66,7 @@ from mdcluster.members.nonces import objection
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.errors import RequestError
+from mdcluster.requests.forced_start import before_start
 from mdcluster.requests.names import (
     belongs_to,
     find_array,
@@ -78,9 +76,9 @@ from mdcluster.requests.names import (
     uuid_in,
 )
 from mdcluster.requests.resize import resize
+from mdcluster.requests.wish import Looks, Wish
 
 MemberChange = FailMember | RemoveMember | AddMember | ReAddMember | ReplaceMember
-Looks = Mapping[str, Look]
 NewUuid = Callable[[], UUID]
 
 FAULTY_WORDS = ("failed", "faulty")
@@ -88,18 +86,6 @@ DETACHED = "detached"
 SETS = ("set-A", "set-B", "set-C", "set-D")
 """Every second member of a raid10 with two copies: each set has all of the data."""
 KEYWORDS = (*FAULTY_WORDS, DETACHED, MISSING, *SETS)
-
-
-@dataclass(frozen=True, slots=True)
-class Wish:
-    """One change to be proposed, and whether doubts are overruled.
-
-    step: what it does of a request for several, to be told when it is done.
-    """
-
-    change: Change
-    force: bool = False
-    step: MemberStep | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,22 +122,11 @@ def look_at(name: str, looks: Looks) -> Look:
 # --- assemble, stop ----------------------------------------------------------------------------
 
 
-def restore(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> tuple[Wish, ...]:
-    """What precedes a forced start from members whose superblocks were overwritten."""
-    state = _array_to_start(args, arrays, looks)
-    members = tuple(
-        NewMember(
-            m.device, seen.everywhere or seen.path, m.data_offset_sectors, m.data_size_sectors
-        )
-        for seen in looks.values()
-        for m in state.writable
-        if seen.overwritten == (state.uuid, m.device)
-    )
-    if members and not args.force:
-        cause = f"the superblock on {members[0].path} was overwritten"
-        hint = "if nothing has written to its data, use --force to rewrite it"
-        raise RequestError(Reason(Code.NEEDS_FORCE, cause, hint))
-    return (Wish(RestoreSuperblocks(state.uuid, members), force=True),) if members else ()
+def restore(
+    args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks, visible: Looks | None = None
+) -> tuple[Wish, ...]:
+    """What precedes a forced start from members that were overwritten."""
+    return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
 
 def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish:

@@ -17,7 +17,9 @@ from mdcluster.core.model import (
     ForgetArray,
     NewMember,
 )
+from mdcluster.core.ranges import Ranges, union
 from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
+from mdcluster.core.rules.bad_sectors import too_many
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.geometry import copy_orders
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
@@ -38,10 +40,11 @@ from mdcluster.metadata.layout import (
     plan_layout,
 )
 from mdcluster.metadata.superblock import SECTOR
-from mdcluster.requests.build import Looks, NewUuid, Wish, look_at, wants_bitmap
+from mdcluster.requests.build import NewUuid, look_at, wants_bitmap
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import shown, uuid_in
 from mdcluster.requests.stale import roles_to_recover
+from mdcluster.requests.wish import Looks, Wish
 
 
 def create_over(
@@ -130,7 +133,14 @@ def create(
         bitmap=wants_bitmap(args.bitmap),
         slot_count=plan.area.slot_count,
     )
-    return Wish(change, force)
+    sources = [seen for role, seen in enumerate(devices) if seen and role not in recover]
+    return Wish(replace(change, unreadable=_filler_on(sources, replaces)), force)
+
+
+def _filler_on(sources: Sequence[Look], replaces: ArrayState | None) -> Ranges:
+    """The data stays in place, so the sectors that the earlier array had lost stay lost."""
+    found = union(replaces.unreadable if replaces else (), *(seen.unreadable for seen in sources))
+    return () if too_many(found) else found
 
 
 def _check_create(name: str, args: CreateArgs, arrays: Sequence[ArrayState]) -> None:

@@ -14,10 +14,10 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.exclusive import not_exclusive
 from mdcluster.core.view import NodeView
-from mdcluster.requests.build import Wish
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array
 from mdcluster.requests.views import names_of, states_of
+from mdcluster.requests.wish import Wish
 
 
 def exclusive_change(verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeView) -> Wish:

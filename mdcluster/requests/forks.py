@@ -22,9 +22,9 @@ from mdcluster.core.rules.geometry import survives_without
 from mdcluster.members.forks import ForkedMember, Forks
 from mdcluster.members.look import Look
 from mdcluster.requests import build
-from mdcluster.requests.build import Wish
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, shown
+from mdcluster.requests.wish import Wish
 
 _Steps = tuple[list[ArrayChange], list[Look]]
 """The changes that leave one half, and the devices to add afterwards."""

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from mdcluster.control.arrays import ArrayDetail, ArrayWord, Health, MdstatArray, Waiting
 from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.core.model import ArrayId, ArrayState, MemberState, NodeId
-from mdcluster.core.rules.bad_sectors import in_words
+from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
 from mdcluster.core.rules.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
@@ -133,10 +133,8 @@ class Assessment:
             found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
         if state.degraded:
             found.append((Health.DEGRADED, _lost_redundancy(state, view.cluster.level)))
-        if state.unreadable:
-            text = (
-                f"no member can supply these sectors, so reads fail: {in_words(state.unreadable)}"
-            )
+        if unreadable := unreadable_in(state):
+            text = f"no member can supply these sectors, so reads fail: {in_words(unreadable)}"
             ends = "you overwrite them: restore the files that use them from a backup"
             found.append(
                 (Health.DEGRADED, Waiting(state.name, text, 0, Cause.UNREADABLE, (), ends))

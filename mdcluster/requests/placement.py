@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from mdcluster.core.model import AddMember, ArrayState, CreateArray, NewMember, ReAddMember
 from mdcluster.core.reasons import prefixed
 from mdcluster.core.rules.sites import placement_problem
-from mdcluster.requests.build import Wish
 from mdcluster.requests.errors import RequestError
+from mdcluster.requests.wish import Wish
 
 
 @dataclass(frozen=True, slots=True)

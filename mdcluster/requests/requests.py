@@ -40,6 +40,7 @@ from mdcluster.core.model import (
     ReAddMember,
 )
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules import loss
 from mdcluster.core.rules.re_add import SITES_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
@@ -47,7 +48,6 @@ from mdcluster.members.forks import Forks
 from mdcluster.members.look import Look
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.requests import build, snapshots
-from mdcluster.requests.build import Wish
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.exclusive import exclusive_change, owned_here
@@ -56,6 +56,7 @@ from mdcluster.requests.names import find_array, shown, with_paths
 from mdcluster.requests.placement import Placement, new_paths, placed
 from mdcluster.requests.scope import scoped
 from mdcluster.requests.views import alive, names_of, states_of
+from mdcluster.requests.wish import Wish
 
 
 class DeviceLook(Protocol):
@@ -70,6 +71,8 @@ class DeviceLook(Protocol):
         """Where those were that are not to be found now."""
 
     async def look(self, paths: Iterable[str]) -> dict[str, Look]: ...
+
+    async def with_history(self, looks: Mapping[str, Look]) -> dict[str, Look]: ...
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
         """The change that takes these members of a plain array in."""
@@ -116,9 +119,16 @@ class Requests:
         if wish := snapshots.wish_for(verb, args, self._view(), self._known):
             return (wish,)
         wishes = await self._of_arrays_and_nodes(verb, args)
+        if not isinstance(args, CreateArgs):  # it has asked before it replaces an array
+            wishes = tuple(map(self._with_warning, wishes))
         if isinstance(args, CreateArgs | ManageArgs | MemberArgs | GrowArgs):
             return await self._placed(wishes, args)
         return wishes
+
+    def _with_warning(self, wish: Wish) -> Wish:
+        array = getattr(wish.change, "array", None)
+        state = next((state for state in states_of(self._view()) if state.uuid == array), None)
+        return replace(wish, warning=loss.warning(state, wish.change)) if state else wish
 
     async def _placed(
         self, wishes: tuple[Wish, ...], args: CreateArgs | ManageArgs | MemberArgs | GrowArgs
@@ -149,6 +159,8 @@ class Requests:
         if isinstance(args, CreateArgs):
             looks = await self._devices.look(build.devices_named(args))
             self._refuse_shared_history(looks.values())
+            if any(seen.header for seen in looks.values()):
+                looks = await self._devices.with_history(looks)
             made = create_over(args, looks, states_of(self._view()), self._now_s(), self.scope)
             return owned_here(made, self._view()) if args.exclusive else made
         if isinstance(args, ActivateArgs | ExclusiveArgs):
@@ -160,10 +172,7 @@ class Requests:
             return (build.release(args, states_of(self._view())),)
         if isinstance(args, AssembleArgs):
             looks = await self._devices.look(build.devices_named(args))
-            await self._refuse_copies(looks.values())
-            start = build.assemble(args, states_of(self._view()), looks)
-            first = build.restore(args, states_of(self._view()), looks)
-            return (*first, scoped(start, args.scope or self.scope, self._view()))
+            return await self._assemble(args, looks)
         if isinstance(args, StopArgs):
             wish = build.forget if verb is Verb.FORGET else build.stop
             view = self._view()
@@ -191,6 +200,18 @@ class Requests:
         if isinstance(args, NodeArgs) and verb in (Verb.TRANSFER, Verb.ADMIT):
             return (self._node(verb, args),)
         raise RequestError(f"{verb} is not a change")
+
+    async def _assemble(self, args: AssembleArgs, looks: dict[str, Look]) -> tuple[Wish, ...]:
+        await self._refuse_copies(looks.values())
+        start = build.assemble(args, states_of(self._view()), looks)
+        state, visible = find_array(states_of(self._view()), args.array), {}
+        if args.force and not state.running:
+            present = await self._devices.present()
+            paths = [present[m.device] for m in state.in_sync if m.device in present]
+            visible = await self._devices.with_history(await self._devices.look(paths) | looks)
+            looks = {name: visible[name] for name in looks}
+        first = build.restore(args, states_of(self._view()), looks, visible)
+        return (*first, scoped(start, args.scope or self.scope, self._view()))
 
     def _node(self, verb: Verb, args: NodeArgs) -> Wish:
         view = self._view()

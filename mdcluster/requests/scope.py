@@ -5,8 +5,8 @@ from dataclasses import replace
 from mdcluster.control.verbs import Scope
 from mdcluster.core.model import ArrayState, StartArray, StopArray
 from mdcluster.core.view import NodeView
-from mdcluster.requests.build import Wish
 from mdcluster.requests.errors import RequestError
+from mdcluster.requests.wish import Wish
 
 
 def scoped(wish: Wish, scope: Scope, view: NodeView) -> Wish:

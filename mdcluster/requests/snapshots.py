@@ -17,10 +17,10 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.devnames import plain_name
-from mdcluster.requests.build import Looks, Wish
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.names import find_array, find_member, find_snapshot, shown
 from mdcluster.requests.views import alive, names_of, states_of
+from mdcluster.requests.wish import Looks, Wish
 
 Paths = Mapping[DeviceId, str]
 

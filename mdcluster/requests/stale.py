@@ -1,7 +1,8 @@
 """`--create` over the members of an earlier array: which devices must not count as in sync. Pure.
 
-A new array's first resync copies from its first member. A device with outdated data therefore
-starts as a spare, takes its role at once, and is recovered from a current one.
+A new array's first resync copies from its first member, and takes a bad sector from any other. A
+device without the current data therefore starts as a spare, takes its role at once, and is
+recovered from a current one.
 """
 
 from collections.abc import Sequence
@@ -27,22 +28,30 @@ def roles_to_recover(
     """
     present = {role: seen for role, seen in enumerate(devices) if seen is not None}
     own = {role: seen for role, seen in present.items() if _was_member(seen, name, old)}
-    current = {role for role, seen in own.items() if _is_current(seen, [*own.values()], old)}
-    stale = own.keys() - current
+    current = {role for role, seen in own.items() if _is_current(seen, [*present.values()], old)}
     sets = [[role for role in order if role in present] for order in orders]
+    damaged = {role for role in current if present[role].overwritten and not present[role].torn}
+    current -= {
+        role
+        for role in damaged
+        if all(current.intersection(roles) - damaged for roles in sets if role in roles)
+    }
+    stale = own.keys() - current
     uncovered = [roles for roles in sets if roles and current.isdisjoint(roles)]
     recover = set(stale)
     for roles in filter(None, sets) if not assume_clean else ():
-        first = next((i for i, role in enumerate(roles) if role in current), 0)
-        recover.update(roles[:first])  # also a blank disk in the place of a failed one
-    recover.difference_update(*uncovered)
+        if roles not in uncovered:
+            recover.update(set(roles) - current)
+    for roles in uncovered:
+        recover.difference_update(roles if assume_clean or roles[0] in stale else roles[:1])
     for roles in sets if not assume_clean else ():
         source, *targets = [role for role in roles if role not in recover] or [-1]
         if source in stale and targets:
+            hint = "use --assemble to keep that array" if old else "name the newer disk first"
             raise RequestError(
                 f"cannot create {name}: {present[source].path} has outdated data of the earlier "
-                f"array, which would be copied over {present[targets[0]].path}; use --assemble to "
-                "keep that array, or --zero-superblock its members to destroy it"
+                f"array, which would be copied over {present[targets[0]].path}; {hint}, or "
+                "--zero-superblock its members to destroy it"
             )
     return recover
 
@@ -64,6 +73,9 @@ def _is_current(seen: Look, members: Sequence[Look], old: ArrayState | None) -> 
     if superblock is None:
         return True  # torn, but on record as in sync
     peers = (one.superblock for one in members if one.array == seen.array)
-    newest = max(one.events for one in peers if one is not None)
+    # A member whose superblock was zeroed still has its commits.
+    zeroed = (one.last_commit for one in members if one.superblock is None and old is None)
+    commits = (one.stamp for one in zeroed if one is not None and one.key == seen.array)
+    newest = max(one.events for one in (*peers, *commits) if one is not None)
     complete = superblock.role <= ROLE_MAX and not superblock.feature_map & FEATURE_RECOVERY
     return complete and superblock.events + EVENT_MARGIN >= newest

@@ -55,6 +55,7 @@ from mdcluster.core.model import (
     SyncKind,
     SyncPass,
 )
+from mdcluster.core.rules.bad_sectors import unreadable_in
 from mdcluster.core.rules.geometry import (
     array_size_sectors,
     end_sectors,
@@ -389,7 +390,7 @@ def _detail(
         last_check=_last_check(state),
         crash_repair=_crash_repair(view, state, speeds),
         block_bytes=state.block_bytes,
-        unreadable=tuple(SectorRange(lo, hi - lo) for lo, hi in state.unreadable),
+        unreadable=tuple(SectorRange(lo, hi - lo) for lo, hi in unreadable_in(state)),
         sites=_sites(state),
         write_mostly=tuple(m.device for m in state.members if m.write_mostly),
         snapshot=snapshot_info(view, state),

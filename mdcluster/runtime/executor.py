@@ -61,6 +61,7 @@ from mdcluster.core.events import (
     Held,
     LeaveRecordsRead,
     MemberFailed,
+    MembersOverwritten,
     NoncesWritten,
     Preempted,
     Prepared,
@@ -130,6 +131,7 @@ class Executor:
         self._adopted: set[ArrayId] = set()  # their writes stay suspended until they have stopped
         if ownership is not None:
             ownership.on_adopted = self._on_adopted
+            ownership.expected, ownership.on_overwritten = members.expected, self._on_overwritten
             self._queues.put(("ownership",), ownership.poll)
         for array in self._unchecked:
             self._arrays.inherit(array)
@@ -142,6 +144,7 @@ class Executor:
     async def close(self) -> None:
         if self._ownership is not None:
             self._ownership.on_adopted = lambda _array, _why: None
+            self._ownership.on_overwritten = lambda _array, _found: None
         self._arrays.close()
         await self._queues.close()
 
@@ -180,6 +183,9 @@ class Executor:
             self._adopted.add(array)
             self._queue_hold_whole(array)
         self._feed(ArrayAdopted(array, why))
+
+    def _on_overwritten(self, array: ArrayId, found: dict[DeviceId, str]) -> None:
+        self._feed(MembersOverwritten(array, tuple(sorted(found.items()))))
 
     def start(self, effect: Effect) -> None:
         """Begin, or queue, one effect. `QueueFullError` if too much waits."""
@@ -393,7 +399,11 @@ class Executor:
 
     async def _write_superblocks(self, effect: WriteSuperblocks) -> SuperblocksWritten:
         entry = effect.entry
-        written, failed = await self._members.write_superblocks(entry, effect.projected)
+        written, failed = await self._members.write_superblocks(
+            entry, effect.projected, late_writes=effect.late_writes
+        )
+        if any(reason_of(why).code == Code.INVALID for _, why in failed):
+            await self._check_ownership(ArrayId(entry.key))  # the poll may be many seconds away
         if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
         if failed and await self._is_preempted():
@@ -575,10 +585,11 @@ class Executor:
 
     async def _limit_sync(self, effect: LimitSync, stops: int) -> None:
         array, serial = effect.array, effect.serial
+        overwritten = await self._ownership.overwritten(array) if self._ownership else ""
         if self._stops.get(array, 0) != stops:
             return  # a StopSync came after it
-        if array in self._not_started:
-            self._feed(SyncReached(array, serial, 0, 0, 0, 0, self._not_started[array]))
+        if why := self._not_started.get(array, overwritten):
+            self._feed(SyncReached(array, serial, 0, 0, 0, 0, why))
             return
         try:
             if effect.lead_sectors and isinstance(self._driver, SlidingSync):

@@ -60,7 +60,7 @@ def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
 
 
 def _listed(view: NodeView, nodes: list[NodeId]) -> set[Life]:
-    """Their incarnations that some array still waits for."""
+    """Their incarnations that some array, or some later change, may wait for."""
     states = [entry.state for entry in view.entries if isinstance(entry.state, ArrayState)]
     lives = (life for s in states for life in (*s.running, *(x for x, _ in s.unfenced)))
-    return {life for life in lives if life.node in nodes}
+    return {life for life in (*lives, *view.cluster.writers) if life.node in nodes}

@@ -539,6 +539,7 @@ class Handler:
         states = views.states_of(self._brief()) if starts else ()
         stopped = {s.uuid for s in states if s.uuid in starts and self._stopped_here(s)}
         note = deactivation_note(wishes[0], self._brief()) if verb is Verb.DEACTIVATE else ""
+        note = note or "; ".join(wish.warning for wish in wishes if wish.warning)
         # A client that goes leaves nothing half done: what was begun goes on.
         each = asyncio.create_task(self._each(proposal, wishes, sink))
         self._going_on.add(each)

@@ -3,12 +3,12 @@
 Thin: what is decided is in :mod:`mdcluster.md.plan`, what is written in :mod:`mdcluster.members`.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
-from mdcluster.core.model import ArrayId, ArrayState, Life
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Life
 from mdcluster.core.ranges import difference
 from mdcluster.core.rules.geometry import survives_without
-from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.md.driver import ArrayStatus, DriverError, MdDriver
 from mdcluster.md.kernel.page_cache import PageCaches
 from mdcluster.md.plan import BeforeRun, MissingMemberError, carry_out, plan
 from mdcluster.members import Members
@@ -76,12 +76,8 @@ class LocalArrays:
         if wanted and not self._spectator and (adds_bitmap or not here):
             slot_sectors = await self._own_slot(state, stale=adds_bitmap)
             status = self._driver.status(state.uuid) if here else None
-        # The kernel's md has overwritten them already, unless its driver expected bad sectors.
-        intact = bool(state.suspect) or not self._driver.outlives_daemon
-        if self._overwritten and wanted and intact and not self._spectator:
-            new = difference(state.unreadable, status.unreadable if status else ())
-            if new:
-                await self._overwritten.save(state, new, paths)
+        if wanted and state.unreadable and not self._spectator:
+            await self._save_only_copies(state, status, paths)
         steps = plan(
             status,
             state,
@@ -93,6 +89,21 @@ class LocalArrays:
         await carry_out(self._driver, steps, before_run)
         device = self._driver.status(state.uuid).device if wanted and state.exclusive else ""
         await self._page_caches.applied(state, device)
+
+    async def _save_only_copies(
+        self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
+    ) -> None:
+        """Before the driver learns of a recovering member, or of a range that is unreadable."""
+        in_use = (
+            {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
+        )
+        new = difference(state.unreadable, status.unreadable if status else ())
+        if self._driver.outlives_daemon and not state.suspect:
+            new = ()  # md has overwritten them already, since its driver expected no bad sectors
+        for device, path in paths.items() if self._overwritten else ():
+            assert self._overwritten is not None
+            spans = new if device in in_use else state.unreadable
+            await self._overwritten.save(state, spans, {device: path})
 
     async def _own_slot(self, state: ArrayState, *, stale: bool) -> int:
         """Where our bitmap slot lies; emptied before this life uses it for the first time."""

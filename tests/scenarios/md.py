@@ -77,6 +77,8 @@ class Md(Peer):
             least = least_stamp(entry.state, member, effect.projected)
             if not disk.works_for(self.name):
                 failed.append((member.device, Reason(Code.UNAVAILABLE, "I/O error")))
+            elif effect.late_writes and disk.nonce and disk.stamp == ZERO:
+                failed.append((member.device, Reason(Code.BUSY, "it was claimed")))
             elif disk.write_protected:
                 failed.append((member.device, "it is write-protected"))
             elif member.state is MemberState.IN_SYNC and disk.stamp < least:
@@ -255,7 +257,8 @@ class Md(Peer):
         if effect.lead_sectors:
             self.world.check_copy(self, array, hi, effect.lead_sectors)
         lost = ranges.intersection(self.world.unreadable.get(array, ()), ((lo, hi),))
-        if ranges.difference(lost, self.md[array].unreadable):
+        poisons = kind is SyncKind.RECOVER
+        if poisons and ranges.difference(lost, self.md[array].unreadable):
             return ev.SyncReached(array, effect.serial, lo, planned, 0, lo, "", unreadable=lost)
         if not short:
             self.own_bits(array).difference_update(dirty)

@@ -10,6 +10,7 @@ from mdcluster.core.events import (
     Fenced,
     LimitsChanged,
     MemberFailed,
+    MembersOverwritten,
     PeerWaived,
     Preempted,
     TimingChanged,
@@ -322,6 +323,11 @@ class Nature:
         """adopted-elsewhere b r0 d2: host b finds another cluster's header on d2."""
         why = f"{device} belongs to another cluster"
         self._live(name).event(ArrayAdopted(m.ArrayId(array), why))
+
+    def do_overwritten(self, name, array, *devices):
+        """overwritten b r0 d1 d2: host b finds foreign writes on these, and on no others."""
+        found = tuple((device, f"{device} was overwritten") for device in devices)
+        self._live(name).event(MembersOverwritten(m.ArrayId(array), found))
 
     def do_continue_without(self, at, name):
         """continue-without a b: node a is forced to go on alone, whatever the members show."""

@@ -13,6 +13,7 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
+from tests.sim.bad_sectors import without_losses
 from tests.sim.disks import EVERY_HOST
 from tests.sim.layout import layout_of
 
@@ -145,7 +146,7 @@ class Assembler:
 
 def _overwrite(disk, image):
     disk.superblock, disk.rings, disk.torn = image.superblock, image.rings, image.torn
-    disk.data, disk.bits = image.data, image.bits
+    disk.data, disk.bits = without_losses(image.data), image.bits
 
 
 def old_copy_in_degraded_raid10(run):

@@ -1,29 +1,43 @@
-"""Bad sectors, as far as the core sees them: reports, and blocks that a sync finds unreadable.
+"""Bad sectors, which destroy a copy of a block, and the filler that a recovery writes for it.
 
-The data of such a block stays in the model. Checked: once a sync has passed it, and so may have
-written poison, every commit lists it until it is rewritten.
+Checked: no application reads filler, and every commit lists a block while a member in use has
+filler for it.
 """
 
 from random import Random
 
 from mdcluster.core import ranges
 from mdcluster.core.events import BadSectors
-from mdcluster.core.model import ArrayState
+from mdcluster.core.model import LOOKING, ArrayState
 from tests.sim.disks import BLOCK_SECTORS
 from tests.sim.layout import size_blocks
 
 BLOCKS_AT_MOST = 4
+SCATTERED = 20
+"""Bad sectors in one block. The list of unreadable ranges has no room for two such blocks."""
 
 
-def _ranges(blocks):
-    return ranges.union((b * BLOCK_SECTORS, (b + 1) * BLOCK_SECTORS) for b in blocks)
+class Lost(int):
+    """A copy that cannot be read. Only the checkers still see the value that it had."""
+
+
+class Filler(Lost):
+    """It can be read, so only the list keeps it from applications."""
+
+
+def without_losses(data):
+    return list(map(int, data))
+
+
+def _whole(block):
+    return ((block * BLOCK_SECTORS, (block + 1) * BLOCK_SECTORS),)
 
 
 class Medium:
     def __init__(self, world):
         self.world = world
         self._logs_sectors = False
-        self._unreadable = {}  # (array UUID, block) -> whether a sync has passed it
+        self._per_block = 1
 
     def start(self, run, seed):
         """With random numbers of its own, so that other worlds stay as they were."""
@@ -31,45 +45,81 @@ class Medium:
         for _ in range(rng.randint(1, BLOCKS_AT_MOST) if rng.random() < 0.3 else 0):
             self.world.after_us(rng.randrange(1, 8_000_000), self._spoil, run, rng)
         self._logs_sectors = rng.random() < 0.5
+        self._per_block = rng.choice((1, SCATTERED))
+
+    def _ranges(self, blocks):
+        starts = (b * BLOCK_SECTORS + 2 * n for b in blocks for n in range(self._per_block))
+        return ranges.union((start, start + 1) for start in starts)
+
+    def _running(self):
+        return [(h, a) for h in self.world.hosts if h.md_up for a in h.md.arrays.values()]
 
     def _spoil(self, run, rng):
-        running = [(h, a) for h in self.world.hosts if h.md_up for a in h.md.arrays.values()]
-        if not running or not run.trouble:
+        if not (running := self._running()) or not run.trouble:
             return
         host, array = rng.choice(running)
-        block = rng.randrange(size_blocks(array.state))
-        self.world.load["bad sectors"] += 1
-        if rng.random() < 0.6 and (array.uuid, block) not in self._unreadable:
-            self._unreadable[array.uuid, block] = False
-            self.world.after_us(rng.randrange(1, 6_000_000), self._rewrite, host, array.uuid, block)
-        host.event(BadSectors(array.uuid, _ranges([block])))
+        count = size_blocks(array.state)
+        for block in rng.sample(range(count), min(count, rng.choice((1, 1, 3)))):
+            disks = [leg.disk for leg in array.sources(block)]
+            if len({disk.data[block] for disk in disks}) != 1:
+                continue  # the next copy would replace a write that was read, but never finished
+            self.world.load["bad sectors"] += 1
+            for disk in disks if rng.random() < 0.6 else [rng.choice(disks)]:
+                disk.data[block] = Lost(disk.data[block])
+            self.world.after_us(rng.randrange(1, 6_000_000), self._restore, array.uuid, block)
+            host.event(BadSectors(array.uuid, _whole(block)))
 
-    def _rewrite(self, host, uuid, block):
-        self._unreadable.pop((uuid, block), None)
-        host.event(BadSectors(uuid, _ranges([block])))
+    def _restore(self, uuid, block):
+        """From a backup, whenever the block is lost. It sets no bit, as if its host had crashed."""
+        self.world.after_us(2_000_000, self._restore, uuid, block)
+        state = self.world.array(uuid)
+        if state is None or block >= size_blocks(state):
+            return
+        for disk in filter(None, (self.world.disk_of(m.device) for m in state.writable)):
+            disk.data[block] = int(disk.data[block])
+        if ranges.overlaps(state.unreadable, *_whole(block)[0]) and not state.snapshot:
+            for host, array in self._running():
+                if array.uuid == uuid:
+                    host.event(BadSectors(uuid, _whole(block)))
 
     def read_failed(self, array, device):
         """md has failed the member; in some worlds the kernel log has the sector."""
         if self._logs_sectors and self.world.quirks.kernel_md:
             self.world.load["members failed for a bad sector"] += 1
-            array.host.event(BadSectors(array.uuid, _ranges([0]), device))
+            array.host.event(BadSectors(array.uuid, _whole(0), device))
 
-    def met(self, array, blocks):
+    def is_listed(self, state, block):
+        return not ranges.difference(self._ranges([block]), state.unreadable)
+
+    def can_read(self, array, leg, block):
+        value = leg.disk.data[block]
+        if isinstance(value, Filler) and not self.is_listed(array.state, block):
+            self.world.check.fail(f"(5) {array.host.name} reads filler from block {block}")
+        return not isinstance(value, Lost)
+
+    def met(self, array, kind, blocks):
         """By a step: what is unreadable, and whether the driver may pass it."""
-        found = [b for b in blocks if (array.uuid, b) in self._unreadable]
-        listed = not ranges.difference(_ranges(found), array.state.unreadable)
-        for block in found if listed else ():
-            self._unreadable[array.uuid, block] = True
-            self.world.load["unreadable blocks passed"] += 1
-        return _ranges(found), listed
+        found = [b for b in blocks if array.sources(b) and isinstance(self.best(array, b), Lost)]
+        needs_listing = array.recovering and kind not in LOOKING
+        listed = all(self.is_listed(array.state, block) for block in found)
+        self.world.load["unreadable blocks passed"] += len(found) * listed
+        self.world.load["repairs beside a recovery"] += kind in LOOKING and bool(array.recovering)
+        return self._ranges(found), listed or not needs_listing
+
+    @staticmethod
+    def best(array, block):
+        """The first copy that can be read; if there is none, the filler for it."""
+        values = [leg.disk.data[block] for leg in array.sources(block)]
+        return next((value for value in values if not isinstance(value, Lost)), Filler(values[0]))
 
     def committed(self, state):
         if not isinstance(state, ArrayState):
             return
-        for (uuid, block), passed in list(self._unreadable.items()):
-            if uuid != state.uuid or not passed:
+        for member in state.members if state.released else state.in_sync:
+            if (disk := self.world.disk_of(member.device)) is None:
                 continue
-            if state.released or block >= size_blocks(state):
-                del self._unreadable[uuid, block]
-            elif ranges.difference(_ranges([block]), state.unreadable):
-                self.world.check.fail(f"(5) block {block} may hold poison, and is not listed")
+            if state.released:  # the administrator has confirmed that
+                disk.data = without_losses(disk.data)
+            for block, value in enumerate(disk.data[: size_blocks(state)]):
+                if isinstance(value, Filler) and not self.is_listed(state, block):
+                    self.world.check.fail(f"(5) block {block} holds filler, and is not listed")

@@ -192,6 +192,9 @@ class Checkers:
         """Who still remembers a released array, in quiet times."""
         cluster, newest = self.newest_cluster(), self.newest_seen[uuid]
         gone = {g.array: g.stamp for g in cluster.gone} if cluster is not None else {}
+        wish = self.world.workload.wishes.get(newest.recent[-1]) if newest.recent else None
+        if wish is not None and isinstance(wish.change, AdoptArray) and wish.is_unknown:
+            return []  # a node has stored the next adoption, which a later writer may commit
         if newest.stamp > gone.get(ArrayId(uuid), ZERO):
             return [f"{uuid} is released, but not forgotten"]
         return [
@@ -629,6 +632,8 @@ class Checkers:
         self.world.load["erased"] += 1
 
     def superblock_written(self, host: Host, disk: Disk, entry: Entry) -> None:
+        if disk.given_back:
+            self.fail(f"(3) {host.name} writes a superblock to {disk.path}, which was given back")
         old = disk.superblock
         if old is None or old.key != entry.key or disk.torn or old.stamp <= entry.stamp:
             return

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from mdcluster.core.effects import Effect, LimitSync, StartSync, StopSync
 from mdcluster.core.events import Event, SyncReached, SyncStopped
 from mdcluster.core.model import LOOKING, ArrayId, SyncKind
+from tests.sim.bad_sectors import Lost
 from tests.sim.disks import BLOCK_SECTORS, SIZE_SECTORS
 from tests.sim.mdmodel import BY_POSITION, Leg, MdArray, Sync
 
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 GATE_SHUT = "the gate is shut"
 INTERRUPTED = "interrupted: a member came or went"
-BESIDE_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP)
+BESIDE_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
 """What is done while a member has to recover."""
 
 
@@ -58,7 +59,7 @@ class Copying:
         if array is not None:
             kind, position = effect.kind, effect.position_sectors
             if self.world.quirks.kernel_md:
-                if array.recovering and kind is not SyncKind.BITMAP:
+                if array.recovering and kind not in BESIDE_RECOVERY:
                     kind = SyncKind.RECOVER
                 position = position if kind in BY_POSITION or not array.bitmap else 0
             # The kernel driver starts no sync thread while a failure is pending.
@@ -130,7 +131,7 @@ class Copying:
             # Asked once, here: md copies on by itself.
             self._reached(effect, 0, 0, 0, SIZE_SECTORS, GATE_SHUT)
             return
-        sync.unreadable, listed = self.world.check.medium.met(array, blocks)
+        sync.unreadable, listed = self.world.check.medium.met(array, sync.kind, blocks)
         if not listed:
             at = sync.position
             self._reached(effect, at, planned, 0, at, "", unreadable=sync.unreadable)
@@ -234,7 +235,7 @@ class Copying:
             return
         sync.busy_block = block
         self.world.check.copying(self.host, array, block, sources[0])
-        value = sources[0].disk.data[block]
+        value = self.world.check.medium.best(array, block)
         delay_us = self.world.rng.randrange(200, 1500) + sources[0].disk.slow_us
         self.host.md_later(delay_us, self._copy_write, *again, sources[0], value)
 
@@ -256,8 +257,14 @@ class Copying:
             self.world.load["blocks_compared"] += 1
             targets = [leg for leg in targets if leg.in_sync and leg.disk.data[block] != value]
             sync.mismatched += len(targets)
-        problem = ""
-        for leg in targets if sync.kind is not SyncKind.CHECK else ():
+        problem, targets = "", [] if sync.kind is SyncKind.CHECK else targets
+        if not isinstance(value, Lost):  # every kind of sync repairs a bad sector
+            targets += [x for x in array.holders(block) if isinstance(x.disk.data[block], Lost)]
+        elif (targets := [leg for leg in targets if not leg.in_sync]) and (
+            not self.world.check.medium.is_listed(array.state, block)
+        ):
+            problem, targets = "a sector went bad in this step", []
+        for leg in targets:
             if leg.disk.writes_for(self.host.index) and leg.disk.device == leg.device:
                 self.world.check.disk_written(self.host, leg.disk)
                 leg.disk.data[block] = value

@@ -356,7 +356,9 @@ class MdArray:
             if block in leg.bad:
                 continue
             if leg.disk.reads_for(self.host.index) and leg.disk.device == leg.device:
-                return leg.disk.data[block], leg
+                if self.host.world.check.medium.can_read(self, leg, block):
+                    return leg.disk.data[block], leg
+                continue
             self._read_failed(leg)
         return None
 

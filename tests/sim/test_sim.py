@@ -33,7 +33,8 @@ def test_planted_bug_is_caught(name: str) -> None:
 AUTOMATIC = (
     "JoinRunner LeaveRunner EndLife Checkpoint EndSync MarkMembers SettleSize SettleBitmap "
     "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver "
-    "CancelRepair RaiseBlockSize DeferFence SettleFence CloseRanks SetSites NoteBadSectors"
+    "CancelRepair RaiseBlockSize DeferFence SettleFence CloseRanks SetSites NoteBadSectors "
+    "ForgetWriter"
 )
 """Changes that the cluster proposes by itself, or never commits."""
 

@@ -8,7 +8,7 @@ it is answered for good.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from mdcluster.core.effects import Answer
@@ -79,7 +79,12 @@ class Wish:
     answer: str = ""
     text: str = ""
     asked: int = 0
+    daemons: set = field(default_factory=set)  # that were asked
     since: Stamp = ZERO  # the array's newest commit when it was first asked, or its release
+
+    @property
+    def is_unknown(self):
+        return self.answer == "refused" and reason_of(self.text).code == Code.OUTCOME_UNKNOWN
 
     @property
     def settled(self) -> bool:
@@ -188,6 +193,7 @@ class Workload:
             return
         host = at if at in able else world.rng.choice(able)
         wish.asked += 1
+        wish.daemons.add((host.index, host.starts))
         if self.dry_runs and wish.asked % 3 == 1 and world.rng.random() < DRY_RUNS:
             host.deliver(Wondered(f"{DRY_RUN}{proposal}", (wish.change,), wish.force))
         world.say(host, "is asked:", proposal, wish.change)
@@ -229,6 +235,8 @@ class Workload:
         wish = self.wishes.get(entry.recent[-1]) if entry.recent else None
         if wish is None or (before is not None and before.recent == entry.recent):
             return
+        if wish.answer == "refused" and not wish.is_unknown and len(wish.daemons) == 1:
+            self.world.check.fail(f"(3) {wish.proposal} was refused, and is now committed")
         if _opens(wish.change):  # commits count, in whatever order they are asked and answered
             self._reopened(wish.change.array, self.were_committed)
         self.were_committed.add(wish.proposal)

@@ -27,7 +27,15 @@ from tests.cluster.images import data_area
 from tests.unit.members import kit
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-LEVELS = {"bb6213a": 2, "0.3.0": 3, "0.4.0": 4, "227e223": 4, "level-5": 5, "fc30869": 5}
+LEVELS = {
+    "bb6213a": 2,
+    "0.3.0": 3,
+    "0.4.0": 4,
+    "227e223": 4,
+    "level-5": 5,
+    "fc30869": 5,
+    "level-6": 6,
+}
 
 
 def unpack(release, folder):
@@ -62,7 +70,7 @@ def test_everything_that_a_release_stored_opens(release, tmp_path):
     assert read_notes(tmp_path / "notes") == Notes("array", 24, False, members)
 
 
-@pytest.mark.parametrize("level", [3, 4, 5])
+@pytest.mark.parametrize("level", [3, 4, 5, 6])
 def test_a_journal_keeps_its_format_until_the_level_rises(tmp_path, level):
     unpack("bb6213a", tmp_path)
     store = Store.open(tmp_path / "state", fresh=False)

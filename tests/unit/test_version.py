@@ -38,7 +38,7 @@ FORMATS["0.5.0"] = {
     "revoked": 1,
     "secret-key": 1,
 }
-FORMATS["0.6.0"] = FORMATS["0.5.0"]
+FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "97f80c961815"}
 """By version. Never edit a row: add one, such as `FORMATS["0.6.0"] | {"nonce": 2}`."""
 
 

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from typing import Final
 
 from mdcluster.core.model import ArrayState
-from mdcluster.core.rules.bad_sectors import in_words
+from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
 from mdcluster.core.rules.geometry import shown_array_sectors, survives_without
 from mdcluster.errors import MdclusterError
 from mdcluster.md.raid import geometry_of
@@ -56,8 +56,8 @@ def extract(found: Scan, output: str) -> Report:
     text = f"copied {size_bytes} bytes of {state.name} from {', '.join(members)} to {output}"
     entry = {"name": state.name, "members": members, "output": output, "size_bytes": size_bytes}
     report = Report(sections=[Section(text)], data=[entry])
-    if state.unreadable:
-        what = f"sectors {in_words(state.unreadable)} were unreadable in the array"
+    if unreadable := unreadable_in(state):
+        what = f"sectors {in_words(unreadable)} were unreadable in the array"
         advice = "they hold filler, not data: restore the files that use them from a backup"
         report.problems.append(UnreadableSectorsError(Where(output), what, advice))
     return report

@@ -15,7 +15,8 @@ Rules of this file:
   commit of the cluster entry, and only then is its release done;
 * a change of the voter set is committed by a quorum of the old set or of the new one, and waits
   until the entry itself has been committed in this term;
-* superblocks are a projection: what fails there fails the member, not the commit;
+* superblocks are a projection: what fails there fails the member, not the commit. They wait only
+  for a former writer (former_writers.py), or for a better one (write_paths.py);
 * everything sent is sent again with backoff until it is answered; nothing waits for
   spectators, or for a node that is not listed;
 * a life whose daemon started again has to apply the newest of what it runs once more, as if
@@ -35,6 +36,7 @@ from mdcluster.core.leader.applied import AppliedBy, blocks_writes
 from mdcluster.core.leader.evaluation import Evaluation, state_of
 from mdcluster.core.leader.outages import SuperblockOutages
 from mdcluster.core.leader.tracks import OPEN_MAX, QUEUE_MAX, Ask, Commit, Stage, Track
+from mdcluster.core.leader.write_paths import is_unrecorded
 from mdcluster.core.ledger import Ledger, gone_at, is_quorum
 from mdcluster.core.local.replica import digest
 from mdcluster.core.membership import Membership
@@ -280,12 +282,16 @@ class Commits:
             refusal = "" if probed else self.evaluation.refusal(track, ask)
             if refusal:
                 self._settle(track, "refused", refusal)
-            elif why := self.evaluation.too_early(track, ask.change):
+            elif why := self._too_early(track, ask.change):
                 self._settle(track, "waiting", why)
             elif self._writer.start_round(track, ask):
                 track.stage = Stage.ROUND
             else:
                 self._commit_ask(track, ())
+
+    def _too_early(self, track: Track, change: Change) -> str:
+        why = self.evaluation.too_early(track, change)
+        return why or self._writer.former_writers.wait_before(change)
 
     def _settle(self, track: Track, state: str, text: str) -> None:
         """End the present proposal without a commit."""
@@ -480,13 +486,16 @@ class Commits:
         self._write_superblocks(track)
 
     def _write_superblocks(self, track: Track) -> None:
-        assert track.entry is not None
-        if self._election.may_open_gate and self._election.has_lease and not track.writing:
-            track.writing = True
-            projected = self._ledger.projected.get(track.key, ZERO)
-            if self._takes_old_copies(track):
-                projected = ZERO
-            self._env.emit(WriteSuperblocks(track.entry, projected))
+        assert track.entry is not None and isinstance(track.entry.state, ArrayState)
+        if track.writing or not (self._election.may_open_gate and self._election.has_lease):
+            return
+        late = self._writer.former_writers.unfinished
+        if late and track.entry.state.released:
+            track.refused = self._writer.former_writers.wait_for(late)
+            return
+        track.writing = True
+        projected = ZERO if self._takes_old_copies(track) else self._ledger.projected_at(track.key)
+        self._env.emit(WriteSuperblocks(track.entry, projected, bool(late)))
 
     def _takes_old_copies(self, track: Track) -> bool:
         """Below feature level 5 a forced start is not stored, and covers only its own commit."""
@@ -511,6 +520,10 @@ class Commits:
             return
         if not ev.written and not ev.failed and entry.state.writable:
             return  # refused by the gate: tried again when the lease lives
+        track.unwritten = ev.failed
+        if why := self._why_not_distribute(entry.state, ev):
+            track.refused = why
+            return
         due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
         if self.outages.is_timing(entry.state.uuid, self._env.now_ms):
             track.again_ms = 0  # with a long pause, two short outages would count as one
@@ -522,6 +535,16 @@ class Commits:
         for device, why in ev.failed:
             self._writer.superblock_failed(entry.state, device, why, due.get(device))
         self._distribute(track)
+
+    def _why_not_distribute(self, state: ArrayState, ev: SuperblocksWritten) -> str:
+        """Why the superblocks have to be written again before any node applies the commit."""
+        former = self._writer.former_writers
+        if busy := [why for _, why in ev.failed if reason_of(why).code == Code.BUSY]:
+            return former.wait_for(former.unfinished) or busy[0]
+        unrecorded = is_unrecorded(state, ev.written, self._ledger.projected_at(state.uuid))
+        if unrecorded and self._writer.seek_write_path(state, ev.stamp):
+            return "this node cannot record a member's failure; looking for one that can"
+        return ""
 
     def _again_soon(self, track: Track) -> None:
         """The member may have to stay (the last good one): project again, with backoff."""

@@ -207,6 +207,7 @@ class Keeper:
             or track.open
             or track.ask
             or track.entry
+            or track.unwritten
         ]
 
     def _nodes(self, able: set[Life]) -> tuple[set[Life], ...]:
@@ -277,7 +278,10 @@ class Keeper:
                 return
         kind, runs_here = needs_sync(state), self._replica.runs(state)
         enabled = self._limits.repair_after_crash
-        if step := self.repairs.next_step(state, runs_here=runs_here, enabled=enabled):
+        pass_ = self.passes.get(state.uuid)
+        stuck = pass_ is not None and pass_.list_is_full and self._ledger.cluster.level >= 6
+        step = self.repairs.next_step(state, runs_here=runs_here, enabled=enabled, stuck=stuck)
+        if step:
             self._commits.own(step)
             return
         if not runs_here:

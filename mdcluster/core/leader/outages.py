@@ -31,10 +31,13 @@ class SuperblockOutages:
     ) -> dict[DeviceId, Doubt]:
         """The failures to propose after one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
+        codes = {device: reason_of(why).code for device, why in failed}
+        # The poll reports an overwritten member with all others: one may have to stay.
+        others = [device for device, code in codes.items() if code != Code.INVALID]
         if self.retry_ms is None:
-            return {device: Doubt.NONE for device, _ in failed}
-        away = [device for device, why in failed if reason_of(why).code == Code.UNAVAILABLE]
-        due = {device: Doubt.NONE for device, _ in failed if device not in away}
+            return dict.fromkeys(others, Doubt.NONE)
+        away = [device for device in others if codes[device] == Code.UNAVAILABLE]
+        due = {device: Doubt.NONE for device in others if device not in away}
         if away and survives_without(state, *away):
             since_ms = self._since_ms[state.uuid] = {d: before.get(d, now_ms) for d in away}
             due |= {d: Doubt.UNREACHABLE for d in away if now_ms - since_ms[d] >= self.retry_ms}

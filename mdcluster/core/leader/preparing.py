@@ -94,6 +94,7 @@ class Preparing:
         self._note_missing = note_missing
         self.commits: Commits  # set by the composer: the two know each other
         self.degraded_wait_ms: Callable[[], int] = lambda: 0  # likewise
+        self.late_writers: Callable[[], set[Life]] = set  # likewise: see former_writers.py
         self._ties = Ties(env, rounds)
         self._short_since: dict[ArrayId, tuple[str, int]] = {}  # the start that waits for members
         rounds.projected_at = ledger.projected_at
@@ -241,6 +242,8 @@ class Preparing:
         adopt = ask.change if isinstance(ask.change, AdoptArray) else None
         array = ask.change.array  # type: ignore[union-attr]
         asked = lives | self._named_on(ask)
+        if not isinstance(ask.change, ReAddMember):
+            asked |= self.late_writers()
         self._rounds.claim(array, members, asked, ask.origin, ask.force, done, adopt)
 
     def _named_on(self, ask: Ask) -> set[Life]:

@@ -31,9 +31,12 @@ class RepairScheduler:
         self._deferred_until_ms = waiting | {array: now_ms + 2 * self._env.timing.retry_max_ms}
 
     def next_step(
-        self, state: ArrayState, *, runs_here: bool, enabled: bool
+        self, state: ArrayState, *, runs_here: bool, enabled: bool, stuck: bool = False
     ) -> BeginSync | StopLooking | CancelRepair | None:
-        """The proposal that is due for an array with no other change pending."""
+        """The proposal that is due for an array with no other change pending.
+
+        stuck: a recovery waits for room in the list of unreadable ranges. Only a repair makes room.
+        """
         if state.repair_sectors is None and not state.suspect:
             return None
         if not enabled and state.repair_sectors is not None:
@@ -41,8 +44,8 @@ class RepairScheduler:
         now_ms = self._env.now_ms
         if now_ms < self._deferred_until_ms.get(state.uuid, 0):
             return StopLooking(state.uuid) if is_repairing(state) else None
-        if runs_here and may_repair_range(state) and not span_of(state):
-            if state.sync is None:
+        if runs_here and may_repair_range(state, beside_recovery=stuck) and not span_of(state):
+            if state.sync is None or stuck:
                 return BeginSync(state.uuid, SyncKind.REPAIR, background=True, ranged=True)
             return StopLooking(state.uuid) if is_repairing(state) else None
         begins = runs_here and may_repair(state) and now_ms >= self._busy_until_ms

@@ -17,6 +17,7 @@ Rules of this file:
 * A check copies nothing and is held all the same: what a node is just writing would differ. It
   and a repair count what differs; neither looks at bitmaps.
 * A window with sectors that no member can supply is complete only once those are committed.
+  If the list has no room for them, only a sync that would write filler there has to wait.
 * A recovery ends while every node, this one included, holds the whole array, and the holds go
   only when the end is applied everywhere.
 * A hold that is not confirmed by its deadline is released everywhere and tried again later; so
@@ -64,7 +65,7 @@ from mdcluster.core.model import (
     SyncLimits,
 )
 from mdcluster.core.ranges import Ranges, difference, intersection, union
-from mdcluster.core.rules.bad_sectors import in_words, too_many
+from mdcluster.core.rules.bad_sectors import in_words, that_fit, too_many
 from mdcluster.core.rules.geometry import (
     chunk_start,
     end_sectors,
@@ -148,6 +149,7 @@ class Pass:
         self._tries = 0
         self._hold_tries = 0
         self._problem = ""
+        self.list_is_full = False  # the last step has failed for that
         self._reasons: set[str] = set()
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
         self._targets = _copied_members(state)
@@ -547,7 +549,7 @@ class Pass:
             self._rest()
         if self._phase is not Phase.RUNNING:
             return
-        if problem := self._list_unreadable(event.unreadable) or _step_problem(event, hi):
+        if problem := self._list_unreadable(event, hi) or _step_problem(event, hi):
             self._halt(self._failed(problem))
             return
         self._tries, self._problem = 0, ""
@@ -567,15 +569,18 @@ class Pass:
             self._advance()
         self._checkpoint()  # last: suspended writes must not wait for its journal write
 
-    def _list_unreadable(self, found: Ranges) -> str:
-        """Why the window has to be copied again; '' if all of these are committed already."""
-        new = difference(found, self._state.unreadable)
-        if not new:
+    def _list_unreadable(self, event: SyncReached, hi: int) -> str:
+        """Why the window has to be copied again; '' if it need not be."""
+        new = difference(event.unreadable, self._state.unreadable)
+        fitting = that_fit(self._state, new)
+        self.list_is_full = bool(new) and not fitting and event.position_sectors != hi
+        if fitting:
+            self._propose(NoteBadSectors(self.array, fitting, unreadable=True))
+            return f"no member can supply sectors {in_words(fitting)}"
+        if not self.list_is_full:
             return ""
-        if why := too_many(union(self._state.unreadable, new)):
-            return why
-        self._propose(NoteBadSectors(self.array, new, unreadable=True))
-        return f"no member can supply sectors {in_words(new)}"
+        why = too_many(union(self._state.unreadable, new))
+        return f"no member can supply sectors {in_words(new[:1])}, and {why}"
 
     def _skip(self, next_dirty_sectors: int) -> None:
         """Leave out a clean range that reaches beyond what is announced.

@@ -122,6 +122,7 @@ class Track:
     failed_at: dict[DeviceId, Stamp] = field(default_factory=dict)  # failures of this term
     sent: dict[Life, Stamp] = field(default_factory=dict)  # the newest that each was told to apply
     departed: dict[Life, LeaveRecord] = field(default_factory=dict)
+    unwritten: tuple[tuple[DeviceId, str], ...] = ()  # superblocks, at the last attempt, and why
 
     def awaits(self, life: Life, state: ArrayState) -> bool:
         """Whether a life that this state lists has to apply the commits."""

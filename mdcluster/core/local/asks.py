@@ -14,7 +14,9 @@ from mdcluster.core.env import Env
 from mdcluster.core.messages import Advice, Consult, Propose, ProposeReply
 from mdcluster.core.model import (
     SMALL_ARRAYS_MAX,
+    AdoptArray,
     Change,
+    CreateArray,
     HandOver,
     NodeId,
     Plan,
@@ -42,6 +44,7 @@ class Pending:
     sent: bool = False
     wait_ms: int = 0
     told: str = ""
+    first_term: int = 0  # in which it was first sent
 
 
 class Asks:
@@ -111,6 +114,7 @@ class Asks:
             return
         if writer is not None:
             pending.sent = not pending.dry_run
+            pending.first_term = pending.first_term or self._term()
             self._env.send(writer, self._message(proposal, pending))
         elif self._gives_up(pending):
             text = f"no writer: {self._why_no_writer()}"
@@ -149,7 +153,11 @@ class Asks:
         if msg.state == "waiting":
             self._tell(msg.proposal, msg.text)
         elif msg.state == "refused":
-            self._finish(msg.proposal, msg.state, legacy.received(msg.code, msg.text))
+            why = legacy.received(msg.code, msg.text)
+            if _may_resurface(self.pending[msg.proposal], msg.term):
+                cause = f"the writer changed during the request, and the new one says: {why}"
+                why = Reason(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
+            self._finish(msg.proposal, msg.state, why)
         else:
             self._finish(msg.proposal, msg.state, msg.text)
 
@@ -172,3 +180,12 @@ class Asks:
             pending.outcome(state, text)
         else:
             self._env.emit(Answer(proposal, state, text, plan))
+
+
+def _may_resurface(pending: Pending, term: int) -> bool:
+    """Whether a later writer could still commit what an earlier one has stored of the proposal.
+
+    A new writer commits every entry that it knows again, which voids such leftovers. It does not
+    know the entry of a new array.
+    """
+    return isinstance(pending.changes[-1], CreateArray | AdoptArray) and pending.first_term < term

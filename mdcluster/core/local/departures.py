@@ -9,6 +9,8 @@ Rules of this file:
   That member has every acknowledged write: those that it missed here are still held, and now fail;
 * a node whose error gate holds the I/O of an unreachable last copy stays, and waits for it;
   so does one whose last copy only refuses some requests;
+* a member that someone else has overwritten is failed if its data is on an intact one. Otherwise it
+  stays in use, and is reported;
 * an array with a member that another cluster has adopted is left, and none of its members is
   failed for that: it would go on with outdated data;
 * an array is left by stopping it first; only then is it proposed that this life has left
@@ -27,12 +29,19 @@ Rules of this file:
 * a node that stops takes back what it has prepared to run: behind the commit that lists it.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from enum import Enum, auto
 
 from mdcluster.core.effects import LeaveArray, Stopped
 from mdcluster.core.env import Env
-from mdcluster.core.events import ArrayAdopted, ArrayKept, ArrayLeft, MemberFailed, StoppedUncleanly
+from mdcluster.core.events import (
+    ArrayAdopted,
+    ArrayKept,
+    ArrayLeft,
+    MemberFailed,
+    MembersOverwritten,
+    StoppedUncleanly,
+)
 from mdcluster.core.local.asks import Asks
 from mdcluster.core.local.holds import Holds
 from mdcluster.core.local.replica import Replica
@@ -52,6 +61,7 @@ from mdcluster.core.model import (
 from mdcluster.core.ranges import Ranges
 from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.loss import is_dispensable
 from mdcluster.core.waits import Cause, Wait
 
 FAILED_TIMER = "failed"
@@ -123,6 +133,7 @@ class Departures:
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
         self.recorded: dict[ArrayId, LeaveRecord] = {}  # by earlier daemons of this life
         self._refusals: dict[ArrayId, tuple[MemberFailed, int]] = {}  # the latest, and when
+        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # with the evidence
         self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for the next failure
         self.may_record: Callable[[], bool] = lambda: False
         self.shutting_down = False
@@ -136,6 +147,23 @@ class Departures:
         if ev.doubt is Doubt.REFUSED:
             self._refusals[ev.array] = ev, self._env.now_ms
         self.propose_failure(ev.array, ev.device, ev.why, ev.doubt)
+
+    def members_overwritten(self, ev: MembersOverwritten) -> None:
+        """The report is repeated for as long as it holds, so a refusal needs no retry."""
+        known, state = self._overwritten.pop(ev.array, {}), self._replica.newest(ev.array)
+        if state is None or self._env.me not in state.running or ev.array in self._adopted:
+            return
+        found = {
+            device: why for device, why in ev.members if state.member(device) in state.writable
+        }
+        if found:
+            self._overwritten[ev.array] = found
+        for device, why in found.items():
+            if is_dispensable(state, device, found):
+                if device not in known:
+                    self._env.notify("member_failed", array=ev.array, device=device, why=why)
+                failure = FailMember(ev.array, device, why, rewritten=True, io_error=True)
+                self._asks.own(failure, lambda *_: None)
 
     def propose_failure(
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
@@ -283,6 +311,7 @@ class Departures:
     def state_applied(self, state: ArrayState) -> None:
         if self._env.me not in state.running:
             self._unlisted.add(state.uuid)
+            self._overwritten.pop(state.uuid, None)
             self._uncommitted.pop(state.uuid, None)
             self.kept.pop(state.uuid, None)
             rejoin = self._rejoin.get(state.uuid)
@@ -303,6 +332,7 @@ class Departures:
         self._unlisted.discard(array)
         self._uncommitted.pop(array, None)
         self._refusals.pop(array, None)
+        self._overwritten.pop(array, None)
         self._prepared.pop(array, None)
 
     def assemble_asked(self, array: ArrayId) -> None:
@@ -317,7 +347,20 @@ class Departures:
         return [
             *(self._left(array, why) for array, why in self.left.items()),
             *(self._refused(ev) for ev, _ in lately),
+            *self._last_copies_overwritten(),
         ]
+
+    def _last_copies_overwritten(self) -> Iterator[Wait]:
+        for array, found in self._overwritten.items():
+            state = self._replica.newest(array)
+            for device, why in found.items():
+                if state is not None and not is_dispensable(state, device, found):
+                    text = f"may return wrong data, and has no intact copy: {why}"
+                    ends = (
+                        "you --stop the array, and either accept this member with --assemble "
+                        "--force, or --forget the array and --adopt --force an older copy"
+                    )
+                    yield Wait(array, Cause.MEMBER, text, (device,), ends)
 
     def _refused(self, ev: MemberFailed) -> Wait:
         text = f"requests fail on {self._env.name}: the last copy refuses them ({ev.why})"

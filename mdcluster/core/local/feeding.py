@@ -8,7 +8,8 @@ Rules of this file:
   counts from that request, and grants nothing to a life that was declared fenced;
 * a life that can do no harm is fed for good, with or without a writer: no array runs, starts or
   stops here, nothing known here lists it, and nothing that it does not know yet can list it:
-  each Prepare of a start that it answered was abandoned, or followed by a newer state;
+  each Prepare of a start that it answered was abandoned, or followed by a newer state. Nor has
+  it a metadata write under way;
 * without a watchdog (watchdog_ms = 0) nothing is said.
 
 A harmless life that is fenced by time all the same is not reset; it runs nothing, and a message
@@ -55,14 +56,14 @@ class Feeding:
             if latest == op:
                 del self._prepared[array]
 
-    def tend(self, io_lease_until_ms: int) -> None:
-        """After every step, and before what it sends has left."""
+    def tend(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
+        """After every step, and before what it sends has left. writing: through the gate."""
         timing = self._env.timing
         if not timing.watchdog_ms:
             return
         self._leased_until_ms = max(self._leased_until_ms, io_lease_until_ms)
         until_ms = self._leased_until_ms + timing.grace_ms if self._leased_until_ms else 0
-        if self._is_harmless():
+        if self._is_harmless() and not writing:
             until_ms = ALWAYS
         if until_ms != self._told_ms:
             self._told_ms = until_ms

@@ -74,7 +74,7 @@ class Waiver:
                 election.on_vote(proxy, Vote(node.ledger.term, True, "", (), ()))
             election.on_round_ack(peer, election.round)
         if election.is_writer:
-            for life in sorted(node.membership.listed()):
+            for life in sorted(node.membership.listed().union(node.ledger.cluster.writers)):
                 if life.node == peer:
                     node.membership.vouch(life)
             self._acknowledge(peer)

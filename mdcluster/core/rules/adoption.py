@@ -16,12 +16,13 @@ from mdcluster.core.model import (
     ArrayState,
     Life,
     NodeId,
+    ReleaseArray,
     Slot,
     SyncKind,
 )
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.bad_sectors import in_words
 from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.loss import warning
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
@@ -88,18 +89,15 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
             f"{refused}: its members may differ until the pending sync ({kind}) finishes; run "
             f"mdcadm {option} {state.name} if it is stopped, then mdcadm --wait {state.name}",
         )
-    if state.degraded and not force:
-        return Reason(
-            Code.NEEDS_FORCE,
-            f"{refused}: it is degraded, {state.degraded} of {state.raid_disks} members are "
-            "missing; --add one and let it recover, or use --force",
-        )
-    if state.unreadable and not force:
-        return Reason(
-            Code.NEEDS_FORCE,
-            f"{refused}: plain md would return wrong data for its unreadable sectors "
-            f"({in_words(state.unreadable)}); overwrite them, or use --force",
-        )
+    doubts = {}  # --force overrules them all, so the refusal names them all
+    if state.degraded:
+        missing = f"it is degraded, {state.degraded} of {state.raid_disks} members are missing"
+        doubts[missing] = "--add one and let it recover"
+    if lost := warning(state, ReleaseArray(state.uuid)):
+        doubts[lost] = "overwrite those sectors"
+    if doubts and not force:
+        cause, cures = ", and ".join(doubts), ", ".join(doubts.values())
+        return Reason(Code.NEEDS_FORCE, f"{refused}: {cause}; {cures}, or use --force")
     return replace(
         state,
         suspect=(),

@@ -178,7 +178,7 @@ def apply_change(
         return Refused(result)
     if result is state:
         return state
-    result = _settle(result)
+    result = _settle(result, level)
     if problems := validate(result):
         return Refused(f"{result.name}: {INVALID}: {'; '.join(problems)}")
     return replace(result, updated_s=now_s) if now_s else result
@@ -630,11 +630,11 @@ def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
 # --- what follows of itself ----------------------------------------------------------------------
 
 
-def _settle(state: ArrayState) -> ArrayState:
+def _settle(state: ArrayState, level: int) -> ArrayState:
     state = settle_owners(state)
     if not state.running:
         state = settle_bitmap(settle_size(state))  # nobody has another one
-    state = bad_sectors.within_array(state)
+    state = bad_sectors.within_array(state, level)
     state = end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
     return crash_repair.settle_repair(re_add.drop_stale_marks(state))
 

@@ -6,6 +6,7 @@
 * `unreadable`: no member in sync has the data. A recovery writes poison in its place, but only
   after the range is committed, so that no node can take the poison for data.
 * A range leaves `unreadable` only when a repair has found all of it on every member in use.
+  It outlasts a shrink, since a growth brings its filler back.
 """
 
 from collections.abc import Sequence
@@ -13,7 +14,7 @@ from dataclasses import replace
 from typing import Final
 
 from mdcluster.core import ranges
-from mdcluster.core.model import ArrayState, Member, NoteBadSectors
+from mdcluster.core.model import ArrayState, Member, MemberState, NoteBadSectors, SyncKind
 from mdcluster.core.ranges import Range, Ranges
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.crash_repair import with_full_recovery
@@ -32,12 +33,26 @@ def note(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
     found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
     if change.unreadable:
         listed = ranges.union(state.unreadable, found)
+        if too_many(listed):  # ranges that a shrink has cut off give way
+            listed = ranges.union(unreadable_in(state), found)
         if why := too_many(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, span_of(state)), state.unreadable):
         state = replace(state, sync=None)  # rewritten, perhaps after the repair has read it
     return _with_suspects(state, found)
+
+
+def unreadable_in(state: ArrayState) -> Ranges:
+    """The listed ranges, without those that a shrink has cut off."""
+    return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
+
+
+def that_fit(state: ArrayState, new: Ranges) -> Ranges:
+    """The first of these ranges, as many as the list has room for."""
+    listed = unreadable_in(state)
+    counts = range(min(len(new), UNREADABLE_MAX), 0, -1)
+    return next((new[:n] for n in counts if not too_many(ranges.union(listed, new[:n]))), ())
 
 
 def with_marks(state: ArrayState, member: Member, found: Ranges) -> Member:
@@ -67,7 +82,8 @@ def too_many(unreadable: Ranges) -> str:
         return ""
     return (
         f"more than {UNREADABLE_MAX} ranges or {UNREADABLE_MAX_SECTORS // 2048} MiB are unreadable "
-        "on every member; stop the array, and copy the failing disk with ddrescue"
+        "on every member; overwrite those that --detail lists, or stop the array and copy the "
+        "failing disk with ddrescue"
     )
 
 
@@ -86,9 +102,10 @@ def span_of(state: ArrayState) -> Ranges:
     return state.sync.span if state.sync is not None else ()
 
 
-def may_repair_range(state: ArrayState) -> bool:
+def may_repair_range(state: ArrayState, *, beside_recovery: bool = False) -> bool:
     """Unlike other repairs this one needs no second copy: it also finds out what is unreadable."""
-    busy = state.still or needs_sync(state) is not None or state.former_sectors is not None
+    allowed = (None, SyncKind.RECOVER) if beside_recovery else (None,)
+    busy = state.still or needs_sync(state) not in allowed or state.former_sectors is not None
     return bool(state.suspect and state.running) and not busy
 
 
@@ -108,22 +125,21 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
     return replace(
         state,
         unreadable=listed,
-        members=tuple(map(with_full_recovery, state.members)),
+        members=tuple(
+            with_full_recovery(m) if m.state is MemberState.FAULTY else m for m in state.members
+        ),
         removed=tuple(map(with_full_recovery, state.removed)),
     )
 
 
-def within_array(state: ArrayState) -> ArrayState:
-    """Without the ranges that a smaller size has cut off."""
+def within_array(state: ArrayState, level: int = 5) -> ArrayState:
+    """Without the suspect ranges that a smaller size has cut off; below level 6, without any."""
     if not state.suspect and not state.unreadable:
         return state
     used = replace(state, size_sectors=state.used_sectors)
     whole = ((0, array_size_sectors(used)),)
-    return replace(
-        state,
-        suspect=ranges.intersection(state.suspect, whole),
-        unreadable=ranges.intersection(state.unreadable, whole),
-    )
+    unreadable = state.unreadable if level >= 6 else ranges.intersection(state.unreadable, whole)
+    return replace(state, suspect=ranges.intersection(state.suspect, whole), unreadable=unreadable)
 
 
 def in_words(found: Ranges) -> str:

@@ -15,6 +15,7 @@ from mdcluster.core.model import (
     NewMember,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.bad_sectors import look_again
 from mdcluster.core.rules.geometry import data_sets, pages_needed, redundant
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
@@ -52,8 +53,9 @@ def create(change: CreateArray) -> ArrayState:
         exclusive=change.owner is not None,
         started_on=() if change.owner is None else (change.owner,),
         bitmap=BitmapMode.INTERNAL if change.bitmap else BitmapMode.NONE,
+        unreadable=change.unreadable,
     )
-    state = replace(state, slot_pages=pages_needed(state))
+    state = look_again(replace(state, slot_pages=pages_needed(state)))
     if change.assume_clean or not redundant(state):
         return state
     return replace(state, resync_sectors=0)

@@ -36,6 +36,8 @@ from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 
 
 def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
+    if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
+        return _begin_range_repair(state)  # the recovery goes on from its checkpoint afterwards
     if state.sync is not None:
         return Reason(
             Code.BUSY,
@@ -80,7 +82,7 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
 
 
 def _begin_range_repair(state: ArrayState) -> ArrayState | str:
-    if not bad_sectors.may_repair_range(state):
+    if not bad_sectors.may_repair_range(state, beside_recovery=state.sync is not None):
         return f"{state.name}: no repair of bad sectors is due"
     span, serial = bad_sectors.next_span(state), state.last_serial + 1
     start = positions_of(state, span)[0]
@@ -195,7 +197,9 @@ def end_vain_pass(state: ArrayState) -> ArrayState:
         SyncKind.BITMAP: not any(slot.dirty for slot in state.slots),
         SyncKind.CHECK: not may_look(state),
         SyncKind.REPAIR: not (
-            bad_sectors.may_repair_range(state) if state.sync.span else may_look(state)
+            bad_sectors.may_repair_range(state, beside_recovery=True)
+            if state.sync.span
+            else may_look(state)
         ),
     }
     return replace(state, sync=None) if vain[state.sync.kind] else state

@@ -102,6 +102,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.ForgetArray: Policy.NONE,
     model.EraseDevice: Policy.RECORD_NOOP,
     model.Reconfigure: Policy.UNTRACKED,
+    model.ForgetWriter: Policy.UNTRACKED,
     model.HandOver: Policy.NONE,
 }
 

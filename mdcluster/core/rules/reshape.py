@@ -27,6 +27,7 @@ from mdcluster.core.model import (
     SetSize,
 )
 from mdcluster.core.reasons import Code, Reason, prefixed
+from mdcluster.core.rules.bad_sectors import look_again
 from mdcluster.core.rules.geometry import (
     SLOT_HEAD_BITS,
     needs_sync,
@@ -109,7 +110,7 @@ def _with_room(state: ArrayState, before: ArrayState) -> ArrayState:
         for m in state.members
     )  # one that is faulty has nothing of what is new, and no bit says so
     resync = unequal_from_sectors(before)
-    return replace(state, resync_sectors=resync, members=members, removed=())
+    return look_again(replace(state, resync_sectors=resync, members=members, removed=()))
 
 
 def _size_problem(state: ArrayState, size: int) -> str:

@@ -266,14 +266,16 @@ def _sync_problems(state: ArrayState) -> Iterator[str]:
         yield f"sync {sync.serial} is not the latest, {state.last_serial}"
     if not 0 <= sync.position_sectors <= end_sectors(state):
         yield f"checkpoint {sync.position_sectors} lies outside of the array"
+    ranged = bad_sectors.may_repair_range(state, beside_recovery=True)
     premise = {
         SyncKind.RESYNC: state.resync_sectors is not None,
         SyncKind.RECOVER: any(m.state is MemberState.RECOVERING for m in state.members),
         SyncKind.BITMAP: any(slot.dirty for slot in state.slots),
         SyncKind.CHECK: may_look(state),
-        SyncKind.REPAIR: bad_sectors.may_repair_range(state) if sync.span else may_look(state),
+        SyncKind.REPAIR: ranged if sync.span else may_look(state),
     }
-    if premise[SyncKind.RECOVER] and sync.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
+    beside_recovery = sync.span or sync.kind in (SyncKind.RECOVER, SyncKind.BITMAP)
+    if premise[SyncKind.RECOVER] and not beside_recovery:
         yield f"a sync of kind {sync.kind} while a member recovers"
     due = state.repair_sectors is not None or sync.span
     if sync.background and (sync.kind is not SyncKind.REPAIR or not due):

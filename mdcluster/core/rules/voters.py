@@ -19,7 +19,9 @@ from mdcluster.core.model import (
     ClusterState,
     Entry,
     ForgetArray,
+    ForgetWriter,
     Gone,
+    Life,
     NodeId,
     RemoveVoter,
     SetWitness,
@@ -123,6 +125,14 @@ def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
     gone = Gone(change.array, change.stamp, change.serial)
     kept = 2 * ARRAYS_MAX if state.level >= MANY_ARRAYS_LEVEL else GONE_MAX
     return replace(state, gone=(*others, gone)[-kept:])
+
+
+def with_writer(cluster: ClusterState, life: Life, finished: Life | None = None) -> ClusterState:
+    """finished: the writer that has transferred the role, which it does after its last write."""
+    if cluster.level < ForgetWriter.SINCE:
+        return cluster
+    others = (one for one in cluster.writers if one not in (life, finished))
+    return replace(cluster, writers=(*others, life)[-2 * NODES_MAX :])
 
 
 def _with(state: ClusterState, voter: Voter) -> ClusterState:

@@ -295,7 +295,8 @@ class EmbeddedArray:
             member, copy = found
             buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)  # no fault of the member
             self._retrying += bool(tried)
-            listed = self.bad_sectors.unreadable and self.bad_sectors.may_have_poison(piece)
+            listed = self.bad_sectors.unreadable
+            listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
             try:
                 await self.members.read(member, member.at(copy), buffer)
             except BadSectorError:
@@ -305,7 +306,7 @@ class EmbeddedArray:
                 pass  # reported; another member may have it
             else:
                 self._check_read_lease()  # the daemon may have been frozen meanwhile
-                if not (listed and has_poison(piece.lo_sectors, buffer)):
+                if not (listed and has_poison(piece.lo_sectors, buffer, listed)):
                     return buffer
                 damaged += 1
             finally:
@@ -313,8 +314,9 @@ class EmbeddedArray:
                 tried.add(member.entry.device)
         if damaged > 1:  # perhaps in different sectors
             unit = self.align_bytes // SECTOR_BYTES
-            copies = await self.bad_sectors.read_copies(piece, unit, Purpose.DATA)
-            whole = salvage(piece.lo_sectors, [data for *_, data in copies], SyncKind.CHECK, unit)
+            listed = self.bad_sectors.unreadable
+            copies = [x for *_, x in await self.bad_sectors.read_copies(piece, unit, Purpose.DATA)]
+            whole = salvage(piece.lo_sectors, copies, SyncKind.CHECK, unit, listed)
             self._check_read_lease()
             if copies and not whole.unreadable:
                 return memoryview(whole.data)

@@ -9,7 +9,7 @@ from mdcluster.md.embedded.members import Attached, BadSectorError, MemberSet
 from mdcluster.md.faults import Purpose
 from mdcluster.md.member_io import SECTOR_BYTES, aligned_buffer
 from mdcluster.md.raid import Piece
-from mdcluster.md.salvage import PAGE_SECTORS, poison
+from mdcluster.md.salvage import PAGE_SECTORS, Unread
 
 REPORT_AGAIN_MS = 60_000
 """A sector that a write does not repair must not cause a repair at each read."""
@@ -75,7 +75,7 @@ class BadSectors:
             await self._members.read(member, at, buffer, purpose)
         except BadSectorError:
             if hi - lo <= unit:
-                return poison(lo, hi)
+                return Unread.of(lo, hi)
         else:
             return bytes(buffer)
         step = PAGE_SECTORS if hi - lo > PAGE_SECTORS else unit
@@ -83,4 +83,4 @@ class BadSectors:
             await self._read(member, at + n - lo, (n, min(n + step, hi)), unit, purpose)
             for n in range(lo, hi, step)
         ]
-        return b"".join(parts)
+        return Unread.joined(parts)

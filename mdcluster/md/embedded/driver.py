@@ -417,7 +417,7 @@ class EmbeddedDriver:
         running, target = self._of(array), self._writable(array)
         if running.sync is not None:
             raise DriverError(f"array {target.name}: a {running.sync.kind} was already started")
-        goes_first = kind in (SyncKind.RECOVER, SyncKind.BITMAP)
+        goes_first = kind in (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
         if target.members.recovering and not goes_first:
             first = target.members.recovering[0].entry.device
             raise DriverError(

@@ -18,7 +18,7 @@ from mdcluster.md.embedded.members import Attached, BadSectorError
 from mdcluster.md.faults import Purpose
 from mdcluster.md.member_io import SECTOR_BYTES, MemberIo, aligned, aligned_buffer
 from mdcluster.md.raid import Piece, differing_sectors
-from mdcluster.md.salvage import salvage
+from mdcluster.md.salvage import for_recovering, salvage
 
 STRETCH_SECTORS: Final = 2048
 DEPTH: Final = 2
@@ -81,6 +81,11 @@ class Sync:
             return bool(targets) and all(m.entry.by_bitmap for m in targets)
         return self.kind in BY_BITMAP and self._array.has_bitmap
 
+    @property
+    def _poisons(self) -> bool:
+        """Whether some member gets poison for the sectors that no member can supply."""
+        return self.kind not in LOOKING and bool(self._array.members.recovering)
+
     # --- one step -----------------------------------------------------------------------------
 
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
@@ -94,12 +99,17 @@ class Sync:
         stretches = self._stretches(plan)
         await _all_of(self._work(stretches) for _ in range(DEPTH))
         self._refuse_if_stopped()
-        if difference(self._unreadable, listed):
+        if self._poisons and difference(self._unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, planned, 0, at, unreadable=self._unreadable)
         if self.kind is not SyncKind.CHECK:
             await self._flush()
-            if self._array.finished_everywhere and not self._array.members.incomplete:
+            reaches_all = self.kind not in LOOKING or not self._array.members.recovering
+            if (
+                reaches_all
+                and self._array.finished_everywhere
+                and not self._array.members.incomplete
+            ):
                 self._array.bitmap.copied(lo, hi)
                 with suppress(OSError):  # reported as a failed member; bits too many do no harm
                     await self._array.bitmap.clear_idle()
@@ -160,18 +170,23 @@ class Sync:
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error
         self._refuse_if_pending()
-        found = salvage(lo, [data for *_, data in copies], self.kind, unit)
+        listed = array.bad_sectors.unreadable
+        found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
         self._mismatched += found.mismatched_sectors
         self._unreadable = union(self._unreadable, found.unreadable)
-        if difference(found.unreadable, array.bad_sectors.unreadable):
+        if self._poisons and difference(found.unreadable, listed):
             return
-        for (member, at, _), spans in zip(copies, found.writes, strict=True):
+        writes = [(m, at, spans) for (m, at, _), spans in zip(copies, found.writes, strict=True)]
+        writes += [
+            (member, member.at(copy), for_recovering(lo, found, self.kind, unit))
+            for copy in piece.copies
+            for member in array.members.of_role(copy.role)
+            if not member.in_sync
+        ]
+        for member, at, spans in writes:
             for first, end in spans:
                 part = found.data[(first - lo) * SECTOR_BYTES : (end - lo) * SECTOR_BYTES]
                 await self._write(member, at + first - lo, aligned(part))
-        for member, at in self._targets(piece):
-            if not member.in_sync:
-                await self._write(member, at, aligned(found.data))
 
     async def _copy(self, piece: Piece, buffer: memoryview) -> None:
         source, at = self._source(piece)

@@ -13,7 +13,14 @@ from mdcluster.md.kernel.attached import Attached, flush
 from mdcluster.md.kernel.gates import answers
 from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.raid import Piece, differing_sectors
-from mdcluster.md.salvage import MEDIUM_ERRORS, PAGE_SECTORS, Salvage, poison, salvage
+from mdcluster.md.salvage import (
+    MEDIUM_ERRORS,
+    PAGE_SECTORS,
+    Salvage,
+    Unread,
+    for_recovering,
+    salvage,
+)
 from mdcluster.metadata.device import DeviceReader, DeviceWriter
 from mdcluster.metadata.errors import MetadataError
 
@@ -112,18 +119,17 @@ def _salvage_piece(
 ) -> Salvage:
     """Each sector from a mirror that has it."""
     lo, sources = piece.lo_sectors, [place for place in places if place[0].good]
-    found = salvage(
-        lo, [_read_pages(*place, piece, check) for place in sources], kind, PAGE_SECTORS
-    )
-    if ranges.difference(found.unreadable, listed):
+    copies = [_read_pages(*place, piece, check) for place in sources]
+    found = salvage(lo, copies, kind, PAGE_SECTORS, listed)
+    recovering = [place for place in places if not place[0].good]
+    if recovering and kind not in LOOKING and ranges.difference(found.unreadable, listed):
         return found
-    for (member, at), spans in zip(sources, found.writes, strict=True):
+    writes = list(zip(sources, found.writes, strict=True))
+    writes += [(place, for_recovering(lo, found, kind, PAGE_SECTORS)) for place in recovering]
+    for (member, at), spans in writes:
         for first, end in spans:
             part = found.data[(first - lo) * _SECTOR : (end - lo) * _SECTOR]
             _write(member, at + first - lo, part, check)
-    for member, at in places:
-        if not member.good:
-            _write(member, at, found.data, check)
     return found
 
 
@@ -138,8 +144,8 @@ def _read_pages(member: Attached, at: int, piece: Piece, check: Callable[[], Non
         try:
             pages.append(_read(member, at + lo - piece.lo_sectors, hi - lo))
         except BadSectorError:
-            pages.append(poison(lo, hi))
-    return b"".join(pages)
+            pages.append(Unread.of(lo, hi))
+    return Unread.joined(pages)
 
 
 def complete(array: MemberTable, member: Attached, refused: Iterable[tuple[int, int]]) -> None:

@@ -94,7 +94,7 @@ class KernelSync:
         """md's thread runs up to the position, and sleeps there."""
         array = self._array
         recovering = array.table.recovering
-        if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
+        if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR):
             raise DriverError(
                 f"array {array.md.name}: {recovering[0].path} has to recover before any {self.kind}"
             )
@@ -183,7 +183,7 @@ class KernelSync:
     def _set_recovery_start(self) -> None:
         """md goes on at the position that the cluster knows, not at the one it remembers; below it
         reads of a raid10 go to who recovers as well."""
-        wanted = 0 if self.by_bitmap else self.position_sectors
+        wanted = 0 if self.by_bitmap or self.kind in LOOKING else self.position_sectors
         moved = [m for m in self._array.table.recovering if m.dir.recovery_start_sectors != wanted]
         if moved:
             with self._array.ranges.all_suspended():
@@ -273,10 +273,12 @@ class KernelSync:
         copied, found, unreadable = self._copy_held(extents)
         self._refuse_if_stopped()
         self._refuse_if_pending()
-        if difference(unreadable, listed):
+        recovering = bool(self._array.table.recovering)
+        if recovering and self.kind not in LOOKING and difference(unreadable, listed):
             at = self.position_sectors
             return SyncStep(at, copied, 0, at, unreadable=unreadable)
-        if slot is not None and self.kind is not SyncKind.CHECK:
+        partial_repair = recovering and self.kind is SyncKind.REPAIR
+        if slot is not None and self.kind is not SyncKind.CHECK and not partial_repair:
             slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)

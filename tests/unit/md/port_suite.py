@@ -696,7 +696,7 @@ class PortSuite:
         fresh = member(3, MemberState.RECOVERING, role=2)
         lab.put(fresh.device, 0, os.urandom(SIZE_SECTORS * SECTOR))
         await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
-        for kind in (SyncKind.RESYNC, SyncKind.REPAIR):
+        for kind in (SyncKind.RESYNC, SyncKind.CHECK):
             with pytest.raises(DriverError, match="recover"):
                 await lab.driver.start_sync(ARRAY, kind, 0)
         await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
@@ -820,6 +820,23 @@ class PortSuite:
         await lab.driver.take_in(ARRAY, [new.device])
         assert lab.data_of(new.device) == lab.data_of(device(1))
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
+
+    @pytest.mark.parametrize(("level", "disks"), SHAPES)
+    async def test_a_repair_beside_a_recovery_leaves_its_bits(self, lab, level, disks):
+        state = array(level, disks)
+        await lab.start(state)
+        await out_of_use(lab, device(1))
+        data = os.urandom(geometry_of(state).array_sectors * SECTOR)
+        await lab.write(0, data)
+        back = replace(member(1, MemberState.RECOVERING), by_bitmap=True)
+        await lab.driver.add(ARRAY, back, lab.path(back.device))
+        for kind, start in ((SyncKind.REPAIR, SIZE_SECTORS // 2), (SyncKind.RECOVER, 0)):
+            assert await lab.read(0, len(data)) == data
+            await lab.driver.start_sync(ARRAY, kind, start)
+            await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
+            await lab.driver.stop_sync(ARRAY)
+        await lab.driver.take_in(ARRAY, [back.device])
+        assert images(lab, state) == (data, data)
 
     async def test_re_add_copies_only_what_was_missed(self, lab: Lab) -> None:
         state = array()

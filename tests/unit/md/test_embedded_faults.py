@@ -466,11 +466,10 @@ async def test_a_range_that_is_listed_during_a_step_is_copied_again(lab, monkeyp
         await salvage(sync, piece)
         await lab.driver.set_unreadable(ARRAY, lost)
 
-    await lab.start(array())
-    for number in (0, 1):
-        lab.before(device(number), bad_sector, Direction.READ, Purpose.COPY)
+    await lab.start(array().with_member(member(1, MemberState.RECOVERING)))
+    lab.before(device(0), bad_sector, Direction.READ, Purpose.COPY)
     monkeypatch.setattr(Sync, "_salvage", listed_afterwards)
-    await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
+    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     steps = [await lab.driver.limit_sync(ARRAY, 1024) for _ in range(2)]
     assert [(step.position_sectors, step.unreadable) for step in steps] == [(0, lost), (1024, lost)]
 

@@ -6,7 +6,7 @@ import pytest
 
 from mdcluster.core import ranges
 from mdcluster.core.model import SyncKind
-from mdcluster.md.salvage import has_poison, poison, salvage
+from mdcluster.md.salvage import Unread, for_recovering, has_poison, poison, salvage
 
 
 def sectors(found):
@@ -57,3 +57,18 @@ def test_writes_are_whole_blocks():
 
 def test_poison_counts_only_in_its_own_sector():
     assert has_poison(100, copy("a.")) and not has_poison(101, copy("a."))
+
+
+def test_poison_outside_the_listed_ranges_is_data():
+    data = poison(8, 10)
+    assert salvage(8, [data, data], SyncKind.CHECK, 1, listed=((9, 10),)).unreadable == ((9, 10),)
+    repaired = salvage(8, [Unread.of(8, 10), data], SyncKind.CHECK, 1, listed=())
+    assert (repaired.unreadable, repaired.writes) == ((), [((8, 10),), ()])
+
+
+@pytest.mark.parametrize(
+    ("kind", "written"), [(SyncKind.RECOVER, ((8, 24),)), (SyncKind.REPAIR, ((16, 24),))]
+)
+def test_a_repair_brings_a_recovering_member_no_poison(kind, written):
+    copy = Unread.joined([bytes(512), Unread.of(9, 10), bytes(14 * 512)])
+    assert for_recovering(8, salvage(8, [copy], kind, 8, listed=()), kind, 8) == written

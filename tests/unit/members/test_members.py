@@ -30,6 +30,7 @@ from mdcluster.core.model import (
     StopArray,
     SyncKind,
 )
+from mdcluster.core.reasons import Code
 from mdcluster.core.rules.arrays import apply_change
 from mdcluster.members import MembersError, area
 from mdcluster.members.area import ENTRY_CODEC, payload_of
@@ -173,6 +174,7 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
     failed_one = kit.device(1)
     without = after(state, FailMember(ARRAY, failed_one, "EIO"), RemoveMember(ARRAY, failed_one))
     host.knows(entry(without, 4))
+    await host.members.write_superblocks(entry(without, 4))
     added = AddMember(ARRAY, kit.new_member(pair[1], 2, -1))
     recovering = after(without, added)
     _, nonces = await host.members.write_nonces(2, ARRAY, (added.member,), False)
@@ -287,11 +289,11 @@ async def test_a_device_given_away_is_not_taken_back(
     patch(pair[0], SUPER_OFFSET_BYTES, encode(theirs))
     patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))  # as a mkfs may leave it
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
-    assert "exchanged" in await host.members.probe(state, kit.device(0))
+    assert "overwritten" in await host.members.probe(state, kit.device(0))
     assert "exchanged" in await host.members.clear_own_slot(state, 0)
     host.gate.open(2, 1000)
     written, failed = await host.members.write_superblocks(entry(state, 2, term=2))
-    assert written == () and all("exchanged" in why for _, why in failed)
+    assert written == () and [why.code for _, why in failed] == [Code.INVALID] * 2
     assert [block(path, 0, kit.SIZE_BYTES) for path in pair] == before
 
 
@@ -354,7 +356,9 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     state = await host.create(kit.creation(*pair))
     at = slot_offset_sectors(state, 1) * SECTOR
     patch(pair[0], at, b"\x5a" * 16)
-    patch(pair[0], header(pair[0]).area.offset_bytes, bytes(2 * BLOCK))
+    header_at = header(pair[0]).area.header_offset_bytes
+    for copy in range(2):  # each is torn after its first sector
+        patch(pair[0], header_at(copy) + SECTOR, b"?" * SECTOR)
     again = Host(tmp_path)
     again.knows(entry(state))
     await again.members.registry.scan()
@@ -362,6 +366,30 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     assert failed == ()
     assert block(pair[0], at, 16) == b"\x5a" * 16
     assert on_disk(pair[0]).all_problems == ()
+
+
+@pytest.mark.parametrize("part", ["superblock", "headers"])
+async def test_no_write_hides_a_foreign_one(host, pair, part):
+    """Not even in the same term, on a disk that md has open."""
+    host.runs = True
+    state = await host.create(kit.creation(*pair))
+    at = SUPER_OFFSET_BYTES if part == "superblock" else header(pair[0]).area.offset_bytes
+    patch(pair[0], at, bytes(BLOCK if part == "superblock" else 2 * BLOCK))
+    before = Path(pair[0]).read_bytes()
+    written, failed = await host.members.write_superblocks(entry(state, 4))
+    assert (written, [why.code for _, why in failed]) == ((kit.device(1),), [Code.INVALID])
+    assert Path(pair[0]).read_bytes() == before
+
+
+async def test_a_disk_that_a_former_writer_has_claimed_waits_for_it(tmp_path, host, pair):
+    change = kit.creation(*pair)
+    await host.members.write_nonces(1, ARRAY, change.members, False)
+    first = entry(after(None, change), 2, term=2)
+    successor = Host(tmp_path, 1)
+    successor.gate.open(2, 1000)
+    written, failed = await successor.members.write_superblocks(first, late_writes=True)
+    assert (written, [why.code for _, why in failed]) == ((), [Code.BUSY] * 2)
+    assert (await successor.members.write_superblocks(first))[1] == ()
 
 
 async def test_the_node_table_follows_who_runs_it(host: Host, pair: tuple[str, str]) -> None:

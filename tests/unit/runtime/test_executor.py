@@ -171,7 +171,7 @@ class FakeMembers:
         return STATE
 
     def __getattr__(self, name: str) -> object:
-        async def call(*args: object) -> None:
+        async def call(*args: object, **keywords: object) -> None:
             assert self.error is not None, name
             raise self.error
 

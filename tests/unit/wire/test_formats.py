@@ -13,8 +13,20 @@ from mdcluster.runtime.loop import WIRE_CLASSES
 from mdcluster.runtime.store import Batch
 from tests.unit.wire import samples as s
 
-PROTOCOLS = {2: "36e9bc65cc1d", 3: "a43a5796ea21", 4: "0ff0b361f801", 5: "1231650cb9d6"}
-JOURNALS = {2: "8eea1d36b1cd", 3: "a0e216d83c9f", 4: "b6bb560a80c2", 5: "41b299308590"}
+PROTOCOLS = {
+    2: "36e9bc65cc1d",
+    3: "a43a5796ea21",
+    4: "0ff0b361f801",
+    5: "1231650cb9d6",
+    6: "a061d25e7db2",
+}
+JOURNALS = {
+    2: "8eea1d36b1cd",
+    3: "a0e216d83c9f",
+    4: "b6bb560a80c2",
+    5: "41b299308590",
+    6: "277e4f6c9f15",
+}
 """Each number with the fingerprint of its classes. What has been released stays as it is."""
 
 

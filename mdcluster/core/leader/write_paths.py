@@ -1,0 +1,53 @@
+"""The writer role moves to a node that can put a member's failure on disk.
+
+Until a surviving member's superblock shows the failure, the failed member looks current, and would
+win if the cluster were rebuilt from the disks. So no node is told of the failure while another
+could record it. If none can, none can acknowledge a write either, and the commit goes on.
+"""
+
+from collections.abc import Callable, Collection
+
+from mdcluster.core.env import Env
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Life, MemberState, NodeId, Stamp
+from mdcluster.core.rounds import Round, Rounds
+
+
+def is_unrecorded(state: ArrayState, written: Collection[DeviceId], projected: Stamp) -> bool:
+    """Whether a member has failed since all superblocks were last written, and no survivor was."""
+    failed = (m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY)
+    recorded = any(member.device in written for member in state.in_sync)
+    return not recorded and any(member.left_at >= projected for member in failed)
+
+
+class WritePaths:
+    def __init__(self, env: Env, rounds: Rounds, transfer: Callable[[NodeId], None]) -> None:
+        self._env = env
+        self._rounds = rounds
+        self._transfer = transfer
+        self._probing: set[ArrayId] = set()
+        self._no_better: dict[ArrayId, Stamp] = {}  # the commit for which a probe has found that
+
+    def end_term(self) -> None:
+        self._probing, self._no_better = set(), {}
+
+    def seek(
+        self, state: ArrayState, stamp: Stamp, others: set[Life], retry: Callable[[], None]
+    ) -> bool:
+        """Whether the commit has to wait. others: the answering nodes that run the array."""
+        array, me = state.uuid, self._env.me
+        if not others or self._no_better.pop(array, None) == stamp:
+            return False
+
+        def probed(round_: Round, _why: str) -> None:
+            self._probing.discard(array)
+            able = sorted(life for life, reply in round_.replies.items() if not reply.problem)
+            if able and me not in able:
+                self._transfer(able[0].node)
+            else:
+                self._no_better[array] = stamp
+                retry()
+
+        if array not in self._probing:
+            self._probing.add(array)
+            self._rounds.probe(array, state.in_sync[0].device, others | {me}, probed)
+        return True

@@ -1,0 +1,53 @@
+"""The data that a destructive step would lose. Pure.
+
+Every step that can destroy data or the record of its loss asks here first, and acts on the answer:
+
+| step | action |
+|---|---|
+| erasing, forgetting, releasing, shrinking | the reply says what is lost (`warning`) |
+| a recovery | the member's sectors are saved first (`only_copies`) |
+| a sync or forced start with an overwritten member | an intact copy is used (`is_dispensable`) |
+"""
+
+from collections.abc import Container
+from dataclasses import replace
+
+from mdcluster.core.model import (
+    ArrayState,
+    Change,
+    DeviceId,
+    ForgetArray,
+    Member,
+    MemberState,
+    ReleaseArray,
+    SetSize,
+)
+from mdcluster.core.ranges import Ranges
+from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
+from mdcluster.core.rules.geometry import array_size_sectors, data_sets
+
+
+def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
+    """Whether all data of this member is also on a member in sync that is not damaged."""
+    roles = {m.role for m in state.in_sync if m.device == device}
+    others = {m.role for m in state.in_sync if m.device != device and m.device not in damaged}
+    sets = data_sets(state.level, state.layout, state.raid_disks)
+    return all(others & one for one in sets if roles & one)
+
+
+def only_copies(state: ArrayState, member: Member) -> Ranges:
+    """The sectors that a recovery overwrites with filler, though no other member has their data."""
+    return unreadable_in(state) if member.state is MemberState.RECOVERING else ()
+
+
+def warning(state: ArrayState, change: Change) -> str:
+    """What the change loses of this array, for the administrator; '' if nothing."""
+    if isinstance(change, ForgetArray) and not change.lost:
+        return f"array {state.name} no longer exists: this was the last current copy of its data"
+    if isinstance(change, ReleaseArray) and (lost := unreadable_in(state)):
+        return f"plain md returns wrong data for the unreadable sectors {in_words(lost)}"
+    if isinstance(change, SetSize) and 0 < change.size_sectors < state.size_sectors:
+        end_sectors = array_size_sectors(replace(state, size_sectors=change.size_sectors))
+        cut_off = in_words(((end_sectors, array_size_sectors(state)),))
+        return f"sectors {cut_off} are no longer part of {state.name}"
+    return ""

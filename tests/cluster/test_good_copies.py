@@ -1,0 +1,226 @@
+"""Fixed sequences of the copy walk's steps, each of which once lost or invented data."""
+
+import io
+import random
+
+import pytest
+
+from mdcluster.control.arrays import Health, MemberWord
+from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code
+from mdcluster.core.rules.bad_sectors import UNREADABLE_MAX
+from tests.walk.admin import DONE
+from tests.walk.copies import checks
+from tests.walk.copies.disks import BLOCKS, FOREIGN_WRITES, SIZE_BYTES
+from tests.walk.copies.rig import Rig
+from tests.walk.copies.steps import Steps
+from tests.walk.report import Report
+
+pytestmark = pytest.mark.cluster
+extended = pytest.mark.extended
+LAST = BLOCKS - 1
+
+
+class Mirror(Steps):
+    """Over d0 and d1, with every block written."""
+
+    def __init__(self, rig, exclusive):
+        super().__init__(rig, random.Random(1))
+        self.mirrors, self.exclusive = 2, exclusive
+        self.start_anew()
+        self.settle()
+
+    def must(self, verb, disk=None, **args):
+        command = self.rig.run(
+            self.node, verb, **args, **{"device": str(disk.path)} if disk else {}
+        )
+        assert command.outcome == DONE, command.text
+        return command.text
+
+    def settle(self):
+        self.rig.until("the syncs end", self.rig.is_at_rest)
+
+    def overwrite(self, disk, how):
+        self.fault(how, lambda: disk.write(*FOREIGN_WRITES[how]))
+        disk.damaged = True
+
+    def spoil(self, disk, *blocks):
+        self.fault("bad sectors", lambda: list(map(disk.spoil, blocks)))
+
+    def lose_block(self, block):
+        """d2 is recovered from d0, which cannot read the block. d1 is out."""
+        d0, d1, d2, *_ = self.rig.disks
+        self.must(Verb.FAIL, d1)
+        self.must(Verb.REMOVE, d1)
+        self.spoil(d0, block)
+        self.must(Verb.ADD, d2)
+        self.settle()
+        assert self.listed() == [block]
+
+    def verify(self):
+        checks.check_all(self.rig, self.rng)
+        detail = self.rig.detail()
+        for node in detail.running if detail else ():
+            checks.check_reads(self.rig, node)
+
+
+@pytest.fixture
+def mirror(tmp_path, request):
+    with Rig(tmp_path, Report(io.StringIO())) as rig:
+        steps = Mirror(rig, exclusive=getattr(request, "param", False))
+        yield steps
+        steps.verify()
+
+
+exclusive = pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclusive"])
+EVERY_WRITE = [pytest.param(x, marks=extended if x != "formatted" else ()) for x in FOREIGN_WRITES]
+
+
+@pytest.mark.parametrize("how", EVERY_WRITE)
+def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.overwrite(d0, how)
+    mirror.does(Verb.ACTION, action="repair")
+    mirror.rig.until("it is failed", lambda: mirror.members(MemberWord.IN_SYNC) == [d1])
+    assert not mirror.does(Verb.READD, device=str(d0.path))
+    assert mirror.rig.detail().health is Health.DEGRADED
+
+
+@extended
+def test_an_overwritten_last_copy_is_reported_until_it_is_accepted(mirror):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.must(Verb.FAIL, d1)
+    front = FOREIGN_WRITES["partitioned"][0]
+    d0.write(front)
+    d0.damaged = True
+    mirror.verify()
+    mirror.must(Verb.STOP)
+    assert d0.superblock is None and not mirror.start(run=True)
+    mirror.must(Verb.ASSEMBLE, force=True, run=True, devices=(str(d0.path),))
+    d0.damaged = False
+
+
+@extended
+@pytest.mark.parametrize("how", ["partitioned", "overwritten behind the superblock"])
+def test_a_forced_start_recovers_an_overwritten_member(mirror, how):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.must(Verb.STOP)
+    mirror.overwrite(d0, how)
+    alone = mirror.rig.run("a", Verb.ASSEMBLE, force=True, run=True, devices=(str(d0.path),))
+    assert alone.code == Code.CONFLICT
+    mirror.must(Verb.ASSEMBLE, force=True, devices=(str(d0.path), str(d1.path)))
+    mirror.settle()
+    d0.damaged = False
+    assert d0.blocks() == d1.blocks() and mirror.members(MemberWord.IN_SYNC) == [d0, d1]
+
+
+@pytest.mark.parametrize("verb", [Verb.READD, pytest.param(Verb.ADD, marks=extended)])
+def test_a_returning_members_only_copy_is_saved(mirror, verb):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.must(Verb.FAIL, d1)
+    mirror.must(Verb.REMOVE, d1)
+    mirror.spoil(d0, 4)
+    mirror.rig.write("a", [5])
+    mirror.rig.read("a", [4])
+    mirror.rig.until("it is listed", mirror.listed)
+    mirror.must(verb, d1)
+    mirror.settle()
+    assert [name.split(".")[0] for name in mirror.model.holders()[4]] == ["r"]
+
+
+@extended
+def test_zeroing_the_wrong_disk_is_told_and_can_be_undone(mirror):
+    d0, d1, *_ = mirror.rig.disks
+    mirror.must(Verb.FAIL, d0)
+    mirror.rig.write("a", range(BLOCKS))
+    mirror.must(Verb.STOP)
+    assert "array r no longer exists" in mirror.must(Verb.ERASE, d1)
+    assert not mirror.create([d0, d1])
+    assert mirror.create([d1, d0])
+    mirror.settle()
+    assert d0.blocks() == d1.blocks()
+
+
+@extended
+def test_create_with_a_blank_mirror_invents_no_sector(mirror):
+    d0, d1, d2, *_ = mirror.rig.disks
+    mirror.must(Verb.FAIL, d1)
+    mirror.spoil(d0, 7)
+    mirror.must(Verb.STOP)
+    assert mirror.create([d0, d2])
+    mirror.settle()
+    assert mirror.listed() == [7]
+
+
+@extended
+def test_a_lost_sector_outlasts_create_shrink_and_growth(mirror):
+    d0, _, d2, d3, _ = mirror.rig.disks
+    mirror.lose_block(LAST)
+    mirror.must(Verb.FAIL, d0)
+    mirror.must(Verb.STOP)
+    assert mirror.create([d2, d3])
+    mirror.settle()
+    half, whole = SIZE_BYTES // 1024, SIZE_BYTES // 512
+    mirror.rig.until("it shrinks", lambda: mirror.does(Verb.GROW, size_sectors=half))
+    mirror.rig.until("nothing is reported", lambda: mirror.rig.detail().health is Health.HEALTHY)
+    mirror.rig.until("it grows", lambda: mirror.does(Verb.GROW, size_sectors=whole))
+    mirror.rig.until("the read fails", lambda: mirror.rig.read("a", [LAST]) == [(LAST, None)])
+
+
+@extended
+def test_a_forced_release_names_the_lost_sectors(mirror):
+    d0, _, d2, *_ = mirror.rig.disks
+    mirror.lose_block(0)
+    assert "unreadable sectors 56-63" in mirror.must(Verb.RELEASE, force=True)
+    assert mirror.rig.does("a", Verb.ADOPT, devices=(str(d0.path), str(d2.path)))
+    mirror.rewrite([0], may_be_filler=True)
+
+
+@extended
+def test_data_that_looks_like_filler_stays_readable(mirror):
+    mirror.rig.write("a", [3], like_filler=True)
+    mirror.spoil(mirror.rig.disks[0], 4)
+    mirror.must(Verb.ACTION, action="check")
+    mirror.settle()
+    assert mirror.listed() == []
+
+
+@extended
+def test_a_recovery_ends_once_the_listed_sectors_are_overwritten(mirror):
+    d0, d1, d2, *_ = mirror.rig.disks
+    mirror.must(Verb.FAIL, d1)
+    mirror.spoil(d0, *range(UNREADABLE_MAX + 2))
+    mirror.must(Verb.ADD, d2)
+    mirror.rig.until("the list is full", lambda: len(mirror.listed()) == UNREADABLE_MAX)
+    mirror.rig.write("a", mirror.listed())
+    mirror.settle()
+    mirror.rig.until("the rest is listed", lambda: len(mirror.listed()) == 2)
+
+
+@exclusive
+def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    assert mirror.transfer()
+    rig.lose_path(rig.writer(), d1)
+    mirror.must(Verb.FAIL, d0)
+    checks.check_superblocks(rig, rig.write(mirror.node, [1, 2]))
+    assert d1.superblock.events > d0.superblock.events
+    rig.restore_paths()
+
+
+@extended
+@exclusive
+@pytest.mark.parametrize("write", [2, 4, 6])
+def test_a_stalled_writer_does_not_wipe_a_new_member_late(mirror, write):
+    mirror.stall_in_add(write)
+    assert mirror.rig.report.counts["stalls"] == 1
+    mirror.settle()
+
+
+@extended
+@exclusive
+def test_a_release_waits_for_a_stalled_writer(mirror):
+    assert mirror.transfer()
+    command = mirror.stalled(Verb.RELEASE, mirror.used_by_mdadm, 1, force=True)
+    assert command.outcome == DONE and mirror.rig.report.counts["stalls"] == 1
+    assert not any(disk.superblock.guarded for disk in mirror.rig.disks[:2])
