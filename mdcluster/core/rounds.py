@@ -140,12 +140,18 @@ class Rounds:
         self._env.emit(WriteNonces(round_.op, array, members, force, adopt))
 
     def open(
-        self, array: ArrayId, devices: tuple[DeviceId, ...], lives: set[Life], done: Done
+        self,
+        array: ArrayId,
+        devices: tuple[DeviceId, ...],
+        lives: set[Life],
+        done: Done,
+        *,
+        only_look: bool = False,
     ) -> None:
-        """Have known members opened by these lives."""
+        """Have known members opened by these lives. only_look: also by those that left it."""
         round_ = self._new(Kind.OPEN, array, lives, done, self._env.timing.prepare_deadline_ms)
         claims = tuple(Claim(d, "", b"") for d in devices)
-        self._ask(round_, Prepare(self._term, round_.op, array, claims))
+        self._ask(round_, Prepare(self._term, round_.op, array, claims, named=only_look))
 
     def reshape(self, array: ArrayId, lives: set[Life], done: Done, size_sectors: int = 0) -> None:
         """Have these lives say whether the array can take another shape, and that size."""

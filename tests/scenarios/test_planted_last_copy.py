@@ -36,6 +36,12 @@ BUGS = {
         lambda *_: False,
         "failure-reaches-disk",
     ),
+    "a failure is applied while no survivor answers": (
+        commits,
+        "awaits_path",
+        lambda *_: False,
+        "failure-reaches-disk",
+    ),
     "writers are not listed": (
         writer,
         "with_writer",

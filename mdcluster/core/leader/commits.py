@@ -36,7 +36,7 @@ from mdcluster.core.leader.applied import AppliedBy, blocks_writes
 from mdcluster.core.leader.evaluation import Evaluation, state_of
 from mdcluster.core.leader.outages import SuperblockOutages
 from mdcluster.core.leader.tracks import OPEN_MAX, QUEUE_MAX, Ask, Commit, Stage, Track
-from mdcluster.core.leader.write_paths import is_unrecorded
+from mdcluster.core.leader.write_paths import awaits_path, is_unrecorded
 from mdcluster.core.ledger import Ledger, gone_at, is_quorum
 from mdcluster.core.local.replica import digest
 from mdcluster.core.membership import Membership
@@ -521,7 +521,7 @@ class Commits:
         if not ev.written and not ev.failed and entry.state.writable:
             return  # refused by the gate: tried again when the lease lives
         track.unwritten = ev.failed
-        if why := self._why_not_distribute(entry.state, ev):
+        if why := self._why_not_distribute(track, entry.state, ev):
             track.refused = why
             return
         due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
@@ -536,14 +536,16 @@ class Commits:
             self._writer.superblock_failed(entry.state, device, why, due.get(device))
         self._distribute(track)
 
-    def _why_not_distribute(self, state: ArrayState, ev: SuperblocksWritten) -> str:
+    def _why_not_distribute(self, track: Track, state: ArrayState, ev: SuperblocksWritten) -> str:
         """Why the superblocks have to be written again before any node applies the commit."""
         former = self._writer.former_writers
         if busy := [why for _, why in ev.failed if reason_of(why).code == Code.BUSY]:
             return former.wait_for(former.unfinished) or busy[0]
         unrecorded = is_unrecorded(state, ev.written, self._ledger.projected_at(state.uuid))
-        if unrecorded and self._writer.seek_write_path(state, ev.stamp):
-            return "this node cannot record a member's failure; looking for one that can"
+        if unrecorded and (
+            self._writer.seek_write_path(state, ev.stamp) or awaits_path(track, state, ev)
+        ):
+            return "a member's failure cannot be recorded on any other member"
         return ""
 
     def _again_soon(self, track: Track) -> None:

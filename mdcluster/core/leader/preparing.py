@@ -313,7 +313,7 @@ class Preparing:
             else:
                 self.commits.round_done(track, ())
 
-        self._rounds.open(state.uuid, _openable(state), lives, done)
+        self._rounds.open(state.uuid, _openable(state), lives, done, only_look=True)
 
     # --- open -----------------------------------------------------------------------------
 

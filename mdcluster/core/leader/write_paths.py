@@ -1,14 +1,18 @@
 """The writer role moves to a node that can put a member's failure on disk.
 
 Until a surviving member's superblock shows the failure, the failed member looks current, and would
-win if the cluster were rebuilt from the disks. So no node is told of the failure while another
-could record it. If none can, none can acknowledge a write either, and the commit goes on.
+win if the cluster were rebuilt from the disks. So no node is told of the failure before that, and
+the role moves to a node that can reach a survivor. If none can, the commit gives way to the next
+request: writes that wait have to fail, or the array is to be stopped.
 """
 
 from collections.abc import Callable, Collection
 
 from mdcluster.core.env import Env
+from mdcluster.core.events import SuperblocksWritten
+from mdcluster.core.leader.tracks import Track
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Life, MemberState, NodeId, Stamp
+from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rounds import Round, Rounds
 
 
@@ -17,6 +21,14 @@ def is_unrecorded(state: ArrayState, written: Collection[DeviceId], projected: S
     failed = (m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY)
     recorded = any(member.device in written for member in state.in_sync)
     return not recorded and any(member.left_at >= projected for member in failed)
+
+
+def awaits_path(track: Track, state: ArrayState, ev: SuperblocksWritten) -> bool:
+    """Whether the commit of an unrecorded failure waits for a survivor to become reachable."""
+    away = {device for device, why in ev.failed if reason_of(why).code == Code.UNAVAILABLE}
+    may_return = any(member.device in away for member in state.in_sync)
+    is_new = ev.stamp in track.failed_at.values()
+    return is_new and may_return and bool(state.running) and not any(x.origin for x in track.queue)
 
 
 class WritePaths:
