@@ -97,7 +97,7 @@ def test_after_a_power_cut(admin):
 
     for node, dead in ("ab", "ba", "ac"):
         assert "is declared fenced." in admin(node, "--fence-ack", dead)
-    assert "needs no fencing" in admin("b", "--fence-ack", "c")
+    assert "needs no fencing" in admin("a", "--fence-ack", "c")
     cluster["c"].start()
     admin.verify(*"abc")
     admin.until_all_show("healthy")

@@ -15,8 +15,6 @@ from tests.unit.tools import schemas
 pytestmark = pytest.mark.cluster
 
 IMAGE_MIB = 64
-QUIET_BYTES_MAX = 400
-"""Of one line that has changed on a terminal, with room for others."""
 
 
 def command(daemon: Daemon, *words: str) -> list[str]:
@@ -37,8 +35,8 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
             terminal.until(lambda text: "resync [=" in text and "KiB/s" in text)
             before = len(terminal.sent)
             terminal.until(lambda text: "resync [===========" in text)
-            drawn = terminal.sent[before:].count(b"resync [")
-            assert len(terminal.sent) - before < QUIET_BYTES_MAX * max(drawn, 1)
+            sent = terminal.sent[before:]  # only the lines that change are drawn again
+            assert sent.count(b"Nodes: ") < max(sent.count(b"resync ["), 2)
             cluster.until_in_sync("r")
             terminal.until(lambda text: "resync" not in text.partition("Events")[0])
 
