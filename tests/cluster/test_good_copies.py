@@ -210,6 +210,19 @@ def test_a_failure_reaches_the_survivor_that_the_writer_cannot_reach(mirror):
 
 @extended
 @exclusive
+def test_a_failure_that_the_owner_cannot_apply_says_why_it_waits(mirror):
+    rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
+    mirror.must(Verb.ADD, d2)
+    assert mirror.transfer()
+    rig.lose_path(mirror.node, d0)
+    command = rig.send(mirror.node, Verb.FAIL, 0, device=str(d1.path))
+    rig.until("it says why", lambda: "the bitmap cannot be written" in command.waiting)
+    rig.restore_paths()
+    rig.until("it is done", lambda: command.outcome == DONE)
+
+
+@extended
+@exclusive
 @pytest.mark.parametrize("write", [2, 4, 6])
 def test_a_stalled_writer_does_not_wipe_a_new_member_late(mirror, write):
     mirror.stall_in_add(write)

@@ -108,6 +108,9 @@ class AppliedBy:
     def why_late(self, track: Track) -> str:
         """For whoever asked for a change that nodes are late with; '' while none is."""
         missing = self.missing(track, track.open[0]) if track.open else []
+        if missing and track.open[0].applied_ms is None:  # no deadline runs, so nobody is fenced
+            failing = [self._waits_for(track, x, "").text for x in missing if x in track.problems]
+            return f"{'; '.join(failing)}; see --why on {self._env.name}" if failing else ""
         late = [life for life in missing if self.is_late(track, life)]
         if not late:
             return ""
