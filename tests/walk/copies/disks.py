@@ -54,6 +54,7 @@ class Disk:
         self.path, self.name = path, path.name
         self.backup = None  # its event count and content at some earlier time
         self.damaged = False  # someone else wrote to it, and it has not been a new member since
+        self.former_uuid = ""  # as a member, before that
 
     def __repr__(self):
         return self.name

@@ -89,7 +89,7 @@ class Rig(ExitStack):
     # --- members -----------------------------------------------------------------------------
 
     def members(self, detail, *states):
-        """The disks of the members in these states. An overwritten one is known by its path."""
+        """The disks of the members in these states. An overwritten one by its former UUID."""
         chosen = [m for m in detail.members if m.state in states or not states]
         paths = {m.path or m.former_path for m in chosen}
         uuids = {m.uuid for m in chosen}
@@ -98,6 +98,7 @@ class Rig(ExitStack):
             for disk in self.disks
             if str(disk.path) in paths
             or ((found := disk.superblock) and str(found.device_uuid) in uuids)
+            or (disk.damaged and disk.former_uuid in uuids)
         ]
 
     def lose_path(self, node, disk):

@@ -204,6 +204,8 @@ class Steps:
         stopped = self.rng.random() < 0.4 and self.stop()
         self.fault(f"{disk} is {how}", lambda: disk.write(*choices[how]))
         disk.damaged, disk.backup = True, None
+        if now:
+            disk.former_uuid = str(now.device_uuid)
         if stopped:
             self.force_start()
         elif self.rng.random() < 0.5:
@@ -220,10 +222,12 @@ class Steps:
         rig.lose_path(
             self.rng.choice((rig.writer(), self.node)), disks[0] if disks else rig.disks[0]
         )
-        for disk in disks[1:] if self.rng.random() < 0.6 else ():
-            self.does(Verb.FAIL, device=str(disk.path))
+        # If no node that runs the array reaches the survivor, a failure waits for the path.
+        failing = disks[1:] if self.rng.random() < 0.6 else ()
+        sent = [rig.send(self.node, Verb.FAIL, REST_S, device=str(disk.path)) for disk in failing]
         self.write()
         rig.restore_paths()
+        rig.until("the failures end", lambda: not any(x.is_alive() for x in sent))
 
     def transfer(self):
         nodes = self.rig.nodes.awake
