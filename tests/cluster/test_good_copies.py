@@ -2,6 +2,7 @@
 
 import io
 import random
+import shutil
 
 import pytest
 
@@ -139,6 +140,24 @@ def test_zeroing_the_wrong_disk_is_told_and_can_be_undone(mirror):
     assert mirror.create([d1, d0])
     mirror.settle()
     assert d0.blocks() == d1.blocks()
+
+
+@extended
+def test_restored_state_directories_do_not_overwrite_the_newer_member(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    daemons = [rig.nodes[name] for name in rig.nodes.awake]
+    for daemon in daemons:
+        shutil.copytree(daemon.state_dir, daemon.base / "backup")
+    mirror.must(Verb.FAIL, d0)
+    rig.write(mirror.node, [1, 2, 3])
+    for daemon in daemons:
+        rig.nodes.kill(daemon.name)
+        shutil.rmtree(daemon.state_dir)
+        (daemon.base / "backup").rename(daemon.state_dir)
+    for daemon in daemons:
+        rig.nodes.start(daemon.name)
+    rig.until("a fork is reported", lambda: rig.detail().forked == (str(d1.path),))
+    assert not rig.detail().running
 
 
 @extended
