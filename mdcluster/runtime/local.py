@@ -98,8 +98,8 @@ class LocalArrays:
             {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
         )
         new = difference(state.unreadable, status.unreadable if status else ())
-        if self._driver.outlives_daemon and not state.suspect:
-            new = ()  # md has overwritten them already, since its driver expected no bad sectors
+        if self._driver.outlives_daemon and not any(m.by_bitmap for m in state.writable):
+            new = ()  # md has overwritten them already: only a re-add reads ahead
         for device, path in paths.items() if self._overwritten else ():
             assert self._overwritten is not None
             spans = new if device in in_use else state.unreadable

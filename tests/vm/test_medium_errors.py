@@ -112,14 +112,21 @@ def test_a_check_costs_no_member(cluster):
     assert guest.run(SUM, timeout_s=LIMIT_S).out == before
 
 
-def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster):
-    """The array is being written, so the bitmap cannot vouch for that copy."""
+@pytest.mark.parametrize("failed_by", ["md", "command"])
+def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, failed_by):
+    """The array is being written, so the bitmap cannot vouch for that copy. After a command,
+    nobody knows of a bad sector until the recovery meets it."""
     guest, _ = filled(cluster, 1)
     guest.run(f"echo 0 > {SCSI}/opts; dd if=/dev/md/data of=/tmp/all bs=1M iflag=direct")
     rewrite = "dd if=/tmp/all of=/dev/md/data bs=4k count=1 oflag=direct"
     writing = guest.spawn("writing", f"while {rewrite}; do sleep 0.5; done")
     read = "dd if=/dev/md/data of=/dev/null bs=1M iflag=direct conv=noerror"
-    guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=LIMIT_S)
+    if failed_by == "md":
+        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts; {read}", timeout_s=LIMIT_S)
+    else:
+        guest.run("mdcadm data --fail /dev/mapper/d1 --remove /dev/mapper/d1", timeout_s=LIMIT_S)
+        guest.run(f"{rewrite}; echo 2 > {SCSI}/opts", timeout_s=LIMIT_S)
+        guest.run("mdcadm data --re-add /dev/mapper/d1", timeout_s=LIMIT_S)
     cluster.until(lambda: bool(cluster.detail().unreadable), "the mirror's sector is listed")
     cluster.until_in_sync()
     writing.kill()

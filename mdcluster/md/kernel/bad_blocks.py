@@ -22,6 +22,7 @@ class BadBlocks:
     unreadable: Ranges = ()  # as committed, in sectors of the array
     window: Range | None = None  # which md was allowed to copy last, until its sync is stopped
     suspected: bool = False  # the committed state has sectors to repair
+    source_failed: bool = False  # a read ahead of md's recovery has failed
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         self.avoid(ranges.difference(unreadable, self.unreadable))

@@ -178,9 +178,13 @@ class OwnSlot:
 
     def next_set(self, from_sectors: int) -> int | None:
         """The first sector from there on whose bit is set on the members, needed or not."""
+        return next((lo for lo, _ in self.set_in(from_sectors, self._covered)), None)
+
+    def set_in(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
+        """Which parts of [lo, hi) have their bits set on the members."""
         bits = raw.union(filter(None, self._read(self.offset_sectors).values()))
-        extents = raw.sector_extents(bits, self._covered, self._chunk, lo_sectors=from_sectors)
-        return next((lo for lo, _ in extents), None)
+        hi = min(hi_sectors, self._covered)
+        return raw.sector_extents(bits, hi, self._chunk, lo_sectors=lo_sectors)
 
     def _mark(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._count):

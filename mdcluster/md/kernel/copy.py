@@ -100,6 +100,20 @@ def copy_range(
     return copied, different, unreadable
 
 
+def is_readable(array: MemberTable, span: Range) -> bool:
+    """Whether the first copy in sync of each of these array sectors can be read."""
+    good = {m.entry.role: m for m in array.members.values() if m.good and not m.failed}
+    for piece in _in_steps(array.geometry.pieces(*span)):
+        source = next((copy for copy in piece.copies if copy.role in good), None)
+        if source is None:
+            return False
+        try:
+            _read(good[source.role], source.offset_sectors, piece.length_sectors)
+        except RefusedError:
+            return False
+    return True
+
+
 def _copy_piece(
     piece: Piece, source: _Place, others: list[_Place], check: Callable[[], None], kind: SyncKind
 ) -> int:

@@ -24,6 +24,9 @@ md copies by itself; what is decided here is how far. Rules of this file:
   it goes on, to that member as well: by us, and md reads nothing of that member meanwhile;
 * md cannot copy around bad blocks, and only a raid1 since Linux 6.8 replaces or repairs a member
   with a bad sector without failing it: in these cases we copy;
+* md overwrites a recovering member even where it cannot read the source (raid1.c,
+  sync_request_write). A returning member may have the only copy there, so we read each window
+  first, and copy by ourselves if that fails;
 * md never comes to the end of a replacement: it would put the old member out of use there and then,
   while the others read it still. The last piece is copied here; `take_in` follows the commit.
 """
@@ -41,7 +44,7 @@ from mdcluster.core.ranges import Ranges, difference, union
 from mdcluster.md.driver import DriverError, GateCheck, SyncStep
 from mdcluster.md.kernel.array import KernelArray
 from mdcluster.md.kernel.attached import Attached
-from mdcluster.md.kernel.copy import RefusedError, copy_range
+from mdcluster.md.kernel.copy import RefusedError, copy_range, is_readable
 from mdcluster.md.kernel.flush_all import flush_all
 
 LOOK_MS: Final = 20
@@ -75,6 +78,7 @@ class KernelSync:
         self._end = array.md.geometry.size_sectors
         # Where md is, in array sectors: at the start all below is certain to be complete.
         self._at_sectors = array.md.geometry.array_range(position_sectors, self._end)[0]
+        self._read_sectors = self._at_sectors  # how far the source was read ahead of md
         self._mismatched_sectors = 0
         self._moved_before: int | None = None  # the members' counters, when md entered the lead
         self._stopping = False
@@ -133,9 +137,8 @@ class KernelSync:
         has_spare = any(m.entry.role < 0 and not m.failed for m in array.table.members.values())
         if self.kind is SyncKind.RECOVER:
             takes_spare = has_spare and bool(array.table.vacant)
-            # md overwrites the target even where it cannot read the source (sync_request_write).
             careful = array.md.geometry.level == 10 or array.bad_blocks.suspected
-            return takes_spare or (self.by_bitmap and careful)
+            return takes_spare or (self.by_bitmap and careful) or array.bad_blocks.source_failed
         short = bool(array.table.vacant) and (array.md.geometry.level == 10 or has_spare)
         return short or bool(array.table.recovering)
 
@@ -218,6 +221,7 @@ class KernelSync:
         slides = hi < lead_sectors and self.next_dirty(lead_sectors) < self._end
         allowed, uncounted = lead_sectors if slides else hi, 0
         allowed_sectors = self._copy_range(lo, allowed)[1]
+        self._read_ahead(allowed_sectors)
         self._gate_check()
         array.bad_blocks.window = self._at_sectors, allowed_sectors
         if hi < self._end:
@@ -244,6 +248,20 @@ class KernelSync:
             array.bitmap.slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, planned, min(moved, planned), self._next_copied(hi), found)
+
+    def _read_ahead(self, end_sectors: int) -> None:
+        """Raises if md could not read what it is about to copy to a returning member."""
+        array, slot = self._array, self._array.bitmap.slot
+        returns = any(m.entry.by_bitmap for m in array.table.recovering)
+        if not returns or end_sectors <= self._read_sectors:
+            return
+        window, self._read_sectors = (self._read_sectors, end_sectors), end_sectors
+        spans: Ranges = (window,)
+        if slot is not None and self.by_bitmap:
+            spans = union(slot.needed_in(*window), slot.set_in(*window))
+        if not all(is_readable(array.table, span) for span in spans):
+            array.bad_blocks.source_failed = True
+            raise DriverError(f"array {array.md.name}: a read failed in the {self.kind}")
 
     def _next_copied(self, position: int) -> int:
         """A degraded md also copies the chunks that this host has written since the sync began.
@@ -280,6 +298,8 @@ class KernelSync:
         partial_repair = recovering and self.kind is SyncKind.REPAIR
         if slot is not None and self.kind is not SyncKind.CHECK and not partial_repair:
             slot.copied(self._at_sectors, end_sectors)
+        if self.kind is SyncKind.RECOVER and hi == self._end:
+            self._array.bad_blocks.source_failed = False
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)
 
