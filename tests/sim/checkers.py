@@ -275,6 +275,12 @@ class Checkers:
         self.durable[where] = entry.stamp
         self.world.witnesses.persisted(host, entry)
 
+    def witness_stores(self, witness, entry):
+        """It may have a writer's entry before any node has stored that."""
+        self._see(entry)
+        where = witness, entry.key
+        self.durable[where] = max(entry.stamp, self.durable.get(where, ZERO))
+
     def sending(self, host: Host, effect: Send) -> None:
         """What leaves the host must be durable if it says so."""
         message = effect.message

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import replace
 
 from mdcluster.core.events import PeerWaived, WitnessAccessed, WitnessConfigured
-from mdcluster.core.model import ZERO, Witness
+from mdcluster.core.model import Witness
 from mdcluster.core.quorum.waiver import sole_peer
 from mdcluster.core.rules.witness import next_step
 
@@ -49,10 +49,8 @@ class Storage:
             self.records[host.node] = replace(record, term=term)
         if effect.snapshot:
             self.snapshots[host.node] = effect.snapshot
-            durable = self.world.check.durable
             for entry in effect.snapshot.entries:
-                where = self.id, entry.key
-                durable[where] = max(entry.stamp, durable.get(where, ZERO))
+                self.world.check.witness_stores(self.id, entry)
         self._then(host, self._read, host, effect, [], [])
 
     def _read(self, host, effect, records, snapshots):
