@@ -87,7 +87,8 @@ class Md(Peer):
                 failed.append((member.device, "its superblock is plain: it is not ours"))
             else:
                 if not (disk.plain and entry.state.released):
-                    disk.stamp, disk.plain, disk.nonce = entry.stamp, entry.state.released, b""
+                    stamp = entry.state.released_at if entry.state.released else entry.stamp
+                    disk.stamp, disk.plain, disk.nonce = stamp, entry.state.released, b""
                     disk.entry = entry
                 written.append(member.device)
         return ev.SuperblocksWritten(array, entry.stamp, tuple(written), tuple(failed))

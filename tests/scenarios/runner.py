@@ -342,6 +342,10 @@ class Runner(Nature, Changes, SiteCommands):
         disk = self.world.disks[m.DeviceId(device)]
         return disk.plain and not disk.nonce
 
+    def is_same_age(self, *devices):
+        """same-age d1 d2: their superblocks have the same event count."""
+        return len({self.world.disks[m.DeviceId(device)].stamp for device in devices}) == 1
+
     def is_known(self, array: str, name: str) -> bool:
         """known r0 a: node a remembers the array, or has applied it."""
         core = self._live(name).core

@@ -338,7 +338,7 @@ class Commits:
         if Policy.UNTRACKED not in policy_of(ask.change):
             recent = (*recent, *self._heritage(ask.change), ask.proposal)[-RECENT_MAX:]
         stamp = self._ledger.stamp(track.key).next(self._ledger.term)
-        if isinstance(result, ArrayState) and result.released:
+        if isinstance(result, ArrayState) and result.released and result.released_at == ZERO:
             result = replace(result, released_at=stamp)
         if isinstance(result, ArrayState):
             result = self._with_old_copies(result, ask, stamp)
