@@ -1,6 +1,7 @@
 """Checks that the health which a node reports agrees with what its md does with writes."""
 
 from mdcluster.control.arrays import Health
+from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.requests import views
 from mdcluster.requests.health import Assessment
 
@@ -43,7 +44,9 @@ class HealthCheck:
 
     def settled(self, state):
         """Without faults, only a missing member or sector is a problem."""
-        expected = Health.DEGRADED if state.degraded or state.unreadable else Health.HEALTHY
+        # A range stays listed behind the end of a shrunk array, where nobody can read it.
+        lost = any(lo < array_size_sectors(state) for lo, _ in state.unreadable)
+        expected = Health.DEGRADED if state.degraded or lost else Health.HEALTHY
         for host in (h for h in self._world.hosts if h.up and state.uuid in h.md.arrays):
             if not host.spectator and (found := condition(host, state.uuid)).health != expected:
                 self._world.check.fail(f"(12) {host.name} serves {state.uuid}, but says {found}")

@@ -329,8 +329,8 @@ class Steps:
         done = self.start(force=True, run=True, devices=self.rng.choice((named, named, ())))
         for disk, old in before.items():
             new = disk.superblock
-            is_new = new and old and new.device_uuid != old.device_uuid
-            if is_new or (new and not old and disk not in self.members(IN_SYNC)):
+            was = str(old.device_uuid) if old else disk.former_uuid
+            if new and str(new.device_uuid) != was:
                 disk.damaged = False
         if not intact and done:
             for disk in set(in_sync) & set(self.members(IN_SYNC)):
