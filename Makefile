@@ -35,8 +35,7 @@ test: tools check ## also the unit tests and real daemons; no root, QEMU or serv
 	$(UNIT) -m 'not extended'
 	$(CLUSTER) -m 'not extended'
 
-# Fewer than `make sim` and `make walk`, so that CI takes under 25 minutes on two cores.
-test-extended: SEEDS := 600
+# Shorter than `make walk`, so that CI takes under 25 minutes on two cores.
 test-extended: WALK_S := 60
 test-extended: extended-tools sim planted extended walk copy-walk $(or $(VM),vm-smoke) ## what CI runs after `make test` (VM=vm: all guests)
 
