@@ -1,7 +1,6 @@
 """Planted bugs in the rules for bad sectors and enlarged disks."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -11,8 +10,7 @@ from mdcluster.core.leader.preparing import Preparing
 from mdcluster.core.leader.resync import Pass
 from mdcluster.core.rounds import Rounds
 from mdcluster.core.rules import bad_sectors
-from tests.scenarios.runner import Runner
-from tests.scenarios.script import ScenarioError
+from tests.scenarios.planted import assert_caught
 
 _RESHAPE, _REPAIRED = Rounds.reshape, bad_sectors.range_repaired
 BUGS = {
@@ -66,11 +64,4 @@ BUGS = {
 
 @pytest.mark.parametrize("name", BUGS)
 def test_caught(monkeypatch, name):
-    *patch, scenario = BUGS[name]
-    monkeypatch.setattr(*patch)
-    path = Path(__file__).with_name(f"{scenario}.txt")
-    try:
-        shown = Runner(path).run()
-    except ScenarioError:
-        shown = ""
-    assert shown != path.read_text()
+    assert_caught(monkeypatch, BUGS[name])

@@ -1,7 +1,6 @@
 """Planted bugs in the rules that protect the last good copy."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -11,8 +10,7 @@ from mdcluster.core.leader.former_writers import FormerWriters
 from mdcluster.core.leader.repairing import RepairScheduler
 from mdcluster.core.local import asks, departures
 from mdcluster.core.rules import bad_sectors, voters
-from tests.scenarios.runner import Runner
-from tests.scenarios.script import ScenarioError
+from tests.scenarios.planted import assert_caught
 
 _WITHIN, _STEP = bad_sectors.within_array, RepairScheduler.next_step
 _HEARD, _PROPOSE = FormerWriters.on_heartbeat, writer.Writer.on_propose
@@ -90,11 +88,4 @@ BUGS = {
 
 @pytest.mark.parametrize("name", BUGS)
 def test_caught(monkeypatch, name):
-    *patch, scenario = BUGS[name]
-    monkeypatch.setattr(*patch)
-    path = Path(__file__).with_name(f"{scenario}.txt")
-    try:
-        shown = Runner(path).run()
-    except ScenarioError:
-        shown = ""
-    assert shown != path.read_text()
+    assert_caught(monkeypatch, BUGS[name])
