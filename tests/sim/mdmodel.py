@@ -414,8 +414,8 @@ class MdArray:
                     self._report_diverged(write)
 
     def _report_diverged(self, write: Write) -> None:
-        """As both drivers: without a bitmap, nothing else would copy the block again."""
-        for leg in () if self.bitmap else (*write.landed, *write.pending):
+        """As both drivers: the recovery may have passed the block."""
+        for leg in (*write.landed, *write.pending):
             if not leg.in_sync:
                 self.member_error(leg, "accepted a write that failed on the last good member")
 

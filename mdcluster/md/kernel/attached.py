@@ -85,6 +85,8 @@ def status_of(member: Attached) -> MemberStatus:
     entry, place = member.entry, member.dir
     try:
         flags, errors = place.flags, len(place.unacknowledged)
+        if not errors and "write_error" in flags and place.bad_blocks:
+            errors = 1  # md adds no entry for a failed write to a block that it lists already.
     except AttributeFault:
         flags, errors = frozenset({"faulty"}), 0
     faulty = ("faulty" in flags and not member.changing) or (member.failed and bool(member.gate))

@@ -15,7 +15,6 @@ from mdcluster.md.driver import DriverError, MemberLostError
 from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.admission import Admission
 from mdcluster.md.kernel.attached import Attached, status_of
-from mdcluster.md.kernel.bitmap import Bitmap
 from mdcluster.md.kernel.blocked import BlockedWrites
 from mdcluster.md.kernel.failure import Event, Phase
 from mdcluster.md.kernel.freezer import Freezer
@@ -40,7 +39,6 @@ class Failures:
     blocked: BlockedWrites
     freezer: Freezer
     reads: ReadPolicy
-    bitmap: Bitmap
 
     def committed(self, state: ArrayState) -> None:
         """Close the gates of members that this state has dropped. Never waits.
@@ -232,8 +230,8 @@ class Failures:
 
     def _report_diverged(self, last: Attached) -> None:
         """A recovering mirror may have taken the write that fails now, where the recovery has
-        already passed. Without a bitmap nothing would ever copy that block again."""
-        if self.bitmap.slot is not None or "write_error" not in last.dir.flags:
+        already passed. A bit does not help: it goes when this node stops the array cleanly."""
+        if "write_error" not in last.dir.flags:
             return
         roles = {x for group in self.md.geometry.groups if last.entry.role in group for x in group}
         for member in self.table.recovering:

@@ -34,7 +34,7 @@ from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 RETRY_MS: Final = 1
 """Doubles while writes wait for an answer: md notifies write-pending only once."""
 _WELL: Final = {
-    "state": re.compile(rb"(?!.*(faulty|blocked))"),
+    "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
     "errors": re.compile(rb"0\s*$"),
 }

@@ -19,6 +19,7 @@ from tests.unit.md.port_suite import (
     device,
     member,
     out_of_use,
+    until,
 )
 
 HALF = SIZE_SECTORS // 2
@@ -32,6 +33,32 @@ def no_bitmap(level=1):
 async def write_sets_bit(lab, chunk):
     await lab.write(chunk * CHUNK_SECTORS * SECTOR, os.urandom(BLOCK))
     return bool(lab.slot_of(device(0))[0] >> chunk & 1)
+
+
+async def refused_write(lab, broken):
+    """A write to the first block, once the driver has reported that this member refused it."""
+    reports = lab.failures().count(broken)
+    lab.break_writes(broken)
+    write = asyncio.create_task(lab.write(0, b"w" * BLOCK))
+    await until(lambda: lab.failures().count(broken) > reports)
+    return write
+
+
+async def assert_failed_write_ends_recovery(lab):
+    last, fresh = device(0), device(2)
+    await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(fresh))
+    await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
+    await lab.driver.limit_sync(ARRAY, HALF)
+    await lab.write(BLOCK, os.urandom(BLOCK))  # It sets the chunk's bit while the disk works.
+    write = await refused_write(lab, last)
+    await lab.driver.unblock(ARRAY, last)
+    await lab.driver.activate(ARRAY)
+    await lab.failure_of(fresh)
+    await lab.driver.fail(ARRAY, fresh)
+    await lab.driver.unblock(ARRAY, fresh)
+    await lab.driver.activate(ARRAY)
+    with pytest.raises(OSError):
+        await write
 
 
 class NoBitmapSuite:
@@ -50,24 +77,24 @@ class NoBitmapSuite:
         assert not any(lab.slot_of(device(0)))
 
     @LEVELS
-    async def test_no_bitmap_recovery_ends_if_it_took_a_failed_write(self, lab, level):
-        last, fresh = device(0), device(2)
-        await lab.start(no_bitmap(level))
+    @pytest.mark.parametrize("shape", [no_bitmap, array])
+    async def test_a_recovery_ends_if_it_took_a_failed_write(self, lab, level, shape):
+        """A bit does not help: it goes when this node stops the array cleanly."""
+        await lab.start(shape(level))
         await out_of_use(lab, device(1))
-        await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(fresh))
-        await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
-        await lab.driver.limit_sync(ARRAY, HALF)
-        lab.break_writes(last)
-        write = asyncio.create_task(lab.write(0, os.urandom(4096)))
-        await lab.failure_of(last)
-        await lab.driver.unblock(ARRAY, last)
+        await assert_failed_write_ends_recovery(lab)
+
+    @LEVELS
+    async def test_a_mirror_that_refuses_the_rewrite_of_a_lost_sector_fails(self, lab, level):
+        await lab.start(no_bitmap(level))
+        await lab.driver.set_unreadable(ARRAY, ((0, BLOCK // SECTOR),))
+        write = await refused_write(lab, device(1))
+        assert not write.done()
+        await lab.driver.fail(ARRAY, device(1))
+        await lab.driver.unblock(ARRAY, device(1))
         await lab.driver.activate(ARRAY)
-        await lab.failure_of(fresh)
-        await lab.driver.fail(ARRAY, fresh)
-        await lab.driver.unblock(ARRAY, fresh)
-        await lab.driver.activate(ARRAY)
-        with pytest.raises(OSError):
-            await write
+        await write
+        assert await lab.read(0, BLOCK) == b"w" * BLOCK
 
     @LEVELS
     async def test_no_bitmap_recovery(self, lab, level):

@@ -17,7 +17,12 @@ from mdcluster.md.kernel.selftest_bench import BLOCK, write
 from mdcluster.md.kernel.state import kernel_version
 from mdcluster.workers import AccessLateError
 from tests.unit.md.port_absent import AbsentMemberSuite
-from tests.unit.md.port_no_bitmap import NoBitmapSuite, no_bitmap
+from tests.unit.md.port_no_bitmap import (
+    NoBitmapSuite,
+    assert_failed_write_ends_recovery,
+    no_bitmap,
+    refused_write,
+)
 from tests.unit.md.port_suite import (
     ARRAY,
     PATIENCE_S,
@@ -26,6 +31,7 @@ from tests.unit.md.port_suite import (
     SLOT_SECTORS,
     PortSuite,
     array,
+    device,
     member,
     out_of_use,
     until,
@@ -147,6 +153,19 @@ def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
 
 class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     """All of the port, and what only arrays with a device have."""
+
+    @pytest.mark.parametrize("level", [1, 10])
+    async def test_a_recovery_ends_if_it_took_a_write_that_failed_before(self, lab, level):
+        """md lists that block as bad, and adds no entry for the second failure."""
+        await lab.start(no_bitmap(level))
+        await out_of_use(lab, device(1))
+        write = await refused_write(lab, device(0))
+        await lab.driver.unblock(ARRAY, device(0))
+        await lab.driver.activate(ARRAY)
+        with pytest.raises(OSError):
+            await write
+        lab.heal(device(0))
+        await assert_failed_write_ends_recovery(lab)
 
     async def test_who_only_looks_at_it_does_not_keep_it_from_being_stopped(
         self, lab: KernelLab
