@@ -13,7 +13,7 @@ from typing import Final
 
 from mdcluster.core.model import ArrayState
 from mdcluster.devnames import kernel_names
-from mdcluster.md.driver import DriverError
+from mdcluster.md.driver import ArrayBusyError, DriverError
 from mdcluster.md.kernel.ioctl import MdDevice
 from mdcluster.md.kernel.kthreads import KernelThreads
 from mdcluster.md.kernel.released import released_names
@@ -140,7 +140,12 @@ class ArrayDevice:
     def set_faulty(self, number: tuple[int, int]) -> None:
         """Takes no lock of md's."""
         with MdDevice(self.device_path) as array:
-            array.set_disk_faulty(number)
+            try:
+                array.set_disk_faulty(number)
+            except ArrayBusyError:
+                # Once md has given up on a last member, it answers EBUSY for the others too.
+                if "faulty" not in self.member_dir(number).flags:
+                    raise
 
     def member_dir(self, number: tuple[int, int]) -> MemberDir:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))
