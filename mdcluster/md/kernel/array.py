@@ -106,7 +106,7 @@ class KernelArray:
         freezer = self.freezer = Freezer(md, table, blocked)
         reads = self.reads = ReadPolicy(md, table, admission, ranges, freezer)
         bitmap = self.bitmap = Bitmap(md, table, record, reads)
-        self.failures = Failures(md, table, record, admission, blocked, freezer, reads)
+        self.failures = Failures(md, table, record, admission, blocked, freezer, reads, bitmap)
         bad = self.bad_blocks = BadBlocks(md, table, state.unreadable, None, bool(state.suspect))
         roles = self.roles = Roles(
             md, table, record, admission, ranges, freezer, reads, bitmap, bad

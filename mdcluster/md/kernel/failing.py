@@ -15,6 +15,7 @@ from mdcluster.md.driver import DriverError, MemberLostError
 from mdcluster.md.kernel import read_only
 from mdcluster.md.kernel.admission import Admission
 from mdcluster.md.kernel.attached import Attached, status_of
+from mdcluster.md.kernel.bitmap import Bitmap
 from mdcluster.md.kernel.blocked import BlockedWrites
 from mdcluster.md.kernel.failure import Event, Phase
 from mdcluster.md.kernel.freezer import Freezer
@@ -39,6 +40,7 @@ class Failures:
     blocked: BlockedWrites
     freezer: Freezer
     reads: ReadPolicy
+    bitmap: Bitmap  # unused, but part of the released signature
 
     def committed(self, state: ArrayState) -> None:
         """Close the gates of members that this state has dropped. Never waits.
