@@ -3,17 +3,20 @@
 import json
 import os
 import subprocess
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from mdcluster.config.clusterips import render_line
+from mdcluster.config.clusterips import load_cluster_file, render_line
+from mdcluster.config.errors import ConfigError
 from mdcluster.config.listing import listing, secret_values, without_secrets
+from mdcluster.config.settings import Settings, load_settings
 from mdcluster.control.checkup import Diagnostics
 from mdcluster.control.history import HistoryData
 from mdcluster.control.shape import ITEMS_MAX, STR_MAX, plain
 from mdcluster.daemon.checkup import Configuration
 from mdcluster.errors import MdclusterError
+from mdcluster.runtime.history import stored_entries
 from mdcluster.runtime.remote import RESULT_MAX_BYTES
 from mdcluster.version import VERSION
 from mdcluster.workers import Workers
@@ -68,6 +71,25 @@ class Bundle:
                     entries += more
                 return _json_lines(entries)
         raise MdclusterError(f"its daemon has no file {name[:60]!r}; upgrade it")
+
+
+def without_daemon(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
+    """The files that a host has while its daemon is down. Blocking."""
+    files = {"host.txt": _host(), **{name: _run(command) for name, command in _COMMANDS.items()}}
+    settings = Settings()
+    try:
+        settings = load_settings(settings_file)
+        files["settings.txt"] = [f"{key} = {value}" for key, value in listing(settings).items()]
+    except ConfigError:  # its text may quote a password
+        files["settings.txt"] = [f"{settings_file} is not valid; see mdclusterd --check"]
+    try:
+        files["clusterips"] = [render_line(node) for node in load_cluster_file(clusterips).nodes]
+    except ConfigError as error:
+        files["clusterips"] = str(error).splitlines()
+    files["history.jsonl"] = _json_lines(stored_entries(settings.paths.state_dir))
+    secrets = secret_values(settings)
+    for name, lines in files.items():
+        yield name, [without_secrets(line, secrets) for line in lines]
 
 
 def _json_lines(records: Iterable[Any]) -> list[str]:

@@ -26,7 +26,8 @@ from mdcluster.control.checkup import (
     errors,
     warnings,
 )
-from mdcluster.core.model import ArrayState, MemberState
+from mdcluster.core.cures import DEVICE, mdcadm
+from mdcluster.core.model import ArrayState, MemberState, SyncKind
 from mdcluster.core.view import NodeView
 from mdcluster.daemon.findings import configuration_findings, witness_findings
 from mdcluster.daemon.reloading import reloadable_part
@@ -85,6 +86,7 @@ class Examiner:
         of_agent = (f"the fence agent fails for {x.node}: {x.problem}" for x in power if x.problem)
         found = [*of_host, *of_witness, *of_members, *self._warnings_now()]
         found += _unlisted_voters(self._view(), config.file)
+        found += (one for state in states_of(self._view()) for one in _array_findings(state))
         found += errors(Topic.FENCING, *of_agent)
         settings = shared_settings(config.running) | {"clusterips": _checksum(config.file)}
         return Checkup(
@@ -157,6 +159,20 @@ def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
             f"clusterips lacks the voters {', '.join(sorted(unlisted))}; if this lasts, reload all "
             "nodes, or restore the old names and rename one node at a time",
         )
+
+
+def _array_findings(state: ArrayState) -> Iterator[Finding]:
+    """Faults that leave an array healthy."""
+    name, check = state.name, state.last_check
+    if check is not None and check.kind is SyncKind.CHECK and check.mismatched_sectors:
+        cure = mdcadm("--action=repair", name)
+        text = f"{name}: its copies differ in {check.mismatched_sectors} sectors; run {cure}"
+        yield from warnings(Topic.HEALTH, f"{text}, which keeps the first copy")
+    faulty = (m for m in state.members if m.state is MemberState.FAULTY)
+    for member in faulty if not state.degraded else ():
+        cure = mdcadm(name, "--remove", str(member.number), "--add", DEVICE)
+        text = f"{name}: member {member.number} is faulty, so it is no spare; run {cure}"
+        yield from warnings(Topic.HEALTH, text)
 
 
 def _path_findings(state: ArrayState, member: str, paths: dict[str, bool]) -> list[Finding]:

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from mdcluster.config.checks import cluster_findings
 from mdcluster.config.clusterips import ClusterFile
 from mdcluster.config.settings import Settings
 from mdcluster.control.access import group_warnings
@@ -25,6 +26,7 @@ def configuration_findings(
     assume_stacks: bool = True,
 ) -> Iterator[Finding]:
     """assume_stacks: also warn about the defaults of cluster stacks that are not set up yet."""
+    yield from cluster_findings(settings, file.nodes)
     yield from _unfenceable(settings, file)
     yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)
     yield from warnings(Topic.FENCING, *corosync_warnings(settings, len(file.voters), host.ROOT))

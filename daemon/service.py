@@ -85,6 +85,7 @@ from mdcluster.requests.views import states_of
 from mdcluster.runtime import naming, observe
 from mdcluster.runtime.changes import Changes
 from mdcluster.runtime.drill import Drill
+from mdcluster.runtime.evidence import Evidence
 from mdcluster.runtime.executor import Executor
 from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.handler import Handler, Surroundings
@@ -312,9 +313,7 @@ class Service:
             runtime.broken,
             inherited=inherited,
             reserving=self._reserving,
-            ownership=OwnershipWatch(
-                ownership, driver, members.registry, settings.timing.probe_deadline_ms
-            ),
+            ownership=self._member_poll(ownership, driver, members, node),
         )
         owned.push_async_callback(runtime.close)
         self._driver = driver
@@ -348,6 +347,19 @@ class Service:
             me.boot_id,
         )
         return runtime, node.view
+
+    def _member_poll(
+        self, ownership: Ownership, driver: MdDriver, members: Members, node: Node
+    ) -> OwnershipWatch:
+        self._evidence = Evidence(driver, members.registry, node.ledger.array)
+        return OwnershipWatch(
+            ownership,
+            driver,
+            members.registry,
+            node.env.timing.probe_deadline_ms,
+            self._evidence,
+            lambda: (state.uuid for state in members.arrays()) if node.election.is_writer else (),
+        )
 
     def _attach_witnesses(self, owned: AsyncExitStack, runtime: Runtime, node: Node) -> None:
         self._witnesses = Witnesses(lambda: node.ledger.cluster, runtime.feed, runtime.broken)
@@ -524,6 +536,7 @@ class Service:
             prepare_reload=self._prepare_reload,
             snapshots=LocalSnapshots(driver, members, view),
             forks=forks,
+            evidence=self._evidence,
             shutdown=Shutdown(runtime.inquiry, view, driver, self.ask_stop),
             version=VERSION,
         )
@@ -574,6 +587,7 @@ class Service:
         owned.callback(keeping.cancel)
         owned.callback(asyncio.create_task(forks.run()).cancel)
         owned.callback(asyncio.create_task(space.run()).cancel)
+        owned.callback(asyncio.create_task(self._evidence.rescan()).cancel)
         owned.callback(asyncio.create_task(handler.watch_health()).cancel)
         sites = report_member_sites(lambda: self._settings.sites, members, runtime.feed)
         owned.callback(asyncio.create_task(sites).cancel)

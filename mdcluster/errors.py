@@ -6,6 +6,7 @@ anything foreseen into one clear line and an exit code, and let only a bug be a 
 
 from typing import ClassVar
 
+from mdcluster.core.cures import cures_of
 from mdcluster.core.legacy import IF_MEANT, IF_OVERWRITTEN
 from mdcluster.core.reasons import Code, Reason
 
@@ -20,5 +21,7 @@ class MdclusterError(Exception):
     @property
     def refusal(self) -> Reason:
         """The `Reason` it was raised with, or its text with the code of its class."""
-        given = self.args[0] if self.args else None
-        return given if isinstance(given, Reason) else Reason(self.default_code, str(self))
+        given = self.args[0] if self.args else ""
+        if isinstance(given, Reason):
+            return given
+        return Reason(self.default_code, str(self), cures=cures_of(given))

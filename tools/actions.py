@@ -309,6 +309,14 @@ class Changer:
 
     def _fence_ack(self, node: str) -> None:
         """The daemon says whether there was anything to fence."""
+        if self._command.may_mean_fence and not self._dry_run and os.isatty(0):
+            cause = (
+                f"--fence is short for --fence-ack, which does not stop {node} but declares it "
+                "stopped; data is corrupted if it can still write"
+            )
+            if not self._output.ask(cause, f"Is {node} powered off? "):
+                text = f"{node} was not declared fenced; --fence-drill has the cluster fence it"
+                raise RefusedError(Verb.FENCE_ACK, Reason(Code.NEEDS_CONFIRMATION, text))
         reply = self._send(Verb.FENCE_ACK, NodeArgs(proposal(), node))
         text = f"{node} is declared fenced."
         if reply.text and not self._dry_run:
@@ -562,6 +570,8 @@ class Changer:
                 "code": error.code,
             }
         )
+        if cures := error.refusal.cures:
+            self.results[-1]["cures"] = cures
         self._output.error(str(error))
 
     def _waiting(self, reply: Reply) -> None:

@@ -11,7 +11,7 @@ from mdcluster.control.status import ClusterStatus, LinkInfo, NodeInfo, NodeRole
 from mdcluster.tools.output import Output, duration, one_line
 
 _TITLES: Final = ("NODE", "ROLE", "STATE", "SINCE", "VERSION", "LINKS")
-COLOUR: Final = {"alive": "green", "suspect": "yellow", "silent": "red"}
+COLOUR: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced": "red"}
 
 
 def cluster_text(status: ClusterStatus, output: Output) -> str:
@@ -130,7 +130,9 @@ def _row(node: NodeInfo, this: str) -> tuple[str, ...]:
 
 def node_state(node: NodeInfo) -> str:
     """A word of COLOUR."""
-    return "silent" if not node.alive else "suspect" if node.suspect else "alive"
+    if not node.alive:
+        return "fenced" if node.fenced else "silent"
+    return "suspect" if node.suspect else "alive"
 
 
 def _date(seconds: int) -> str:

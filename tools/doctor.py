@@ -107,7 +107,9 @@ def _unexamined(status: ClusterStatus, results: Mapping[str, object]) -> Iterato
 def _health(status: ClusterStatus) -> list[Finding]:
     silent = {node.name for node in status.nodes if not node.alive or node.suspect}
     texts = (describe(wait) for wait in status.problems if wait.subject not in silent)
-    return (errors if status.health is Health.BLOCKED else warnings)(Topic.HEALTH, *texts)
+    slow = (describe(wait) for wait in status.waiting if wait.cause == "slow")
+    rate = errors if status.health is Health.BLOCKED else warnings
+    return [*rate(Topic.HEALTH, *texts), *warnings(Topic.PATHS, *slow)]
 
 
 def _merged(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:

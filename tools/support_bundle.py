@@ -7,9 +7,11 @@ import tarfile
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from pathlib import Path
 
 from mdcluster.control.checkup import Diagnostics
 from mdcluster.control.client import Client, RefusedError
+from mdcluster.control.errors import ControlError
 from mdcluster.control.status import ClusterStatus
 from mdcluster.control.verbs import DiagnosticsArgs, NoArgs, Verb
 from mdcluster.errors import MdclusterError
@@ -41,9 +43,20 @@ def run(command: Command, client: Client, output: Output) -> int:
 
 
 def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterator[tuple[str, str]]:
-    for node in client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes:
+    try:
+        nodes = client.ask(Verb.STATUS, NoArgs(), ClusterStatus).nodes
+    except ControlError as error:
+        if isinstance(error, RefusedError):
+            raise
+        host = os.uname().nodename
+        missing[host] = (
+            f"{error}; it has only this host's files, so run --report on another node too"
+        )
+        yield from _of_this_host(_folder(host))
+        return
+    for node in nodes:
         output.say(f"collecting from {node.name}")
-        folder = re.sub(r"^\.|[^\w.-]", "_", node.name)
+        folder = _folder(node.name)
         try:
             for name in FILES:
                 found = client.ask(Verb.DIAGNOSTICS, DiagnosticsArgs(node.name, name), Diagnostics)
@@ -51,6 +64,19 @@ def _collect(client: Client, output: Output, missing: dict[str, str]) -> Iterato
         except RefusedError as error:
             missing[node.name] = str(error)
     yield "doctor.txt", doctor.text(doctor.diagnose(client))
+
+
+def _folder(node: str) -> str:
+    return re.sub(r"^\.|[^\w.-]", "_", node)
+
+
+def _of_this_host(folder: str) -> Iterator[tuple[str, str]]:
+    from mdcluster.config.clusterips import CLUSTER_FILE  # noqa: PLC0415
+    from mdcluster.config.settings import SETTINGS_FILE  # noqa: PLC0415
+    from mdcluster.daemon.bundle import without_daemon  # noqa: PLC0415
+
+    for name, lines in without_daemon(Path(SETTINGS_FILE), Path(CLUSTER_FILE)):
+        yield f"{folder}/{name}", "".join(f"{line}\n" for line in lines)
 
 
 def _write(path: str, files: dict[str, str]) -> None:

@@ -48,6 +48,21 @@ class Agent:
     def options_of(self, node: str) -> Options:
         return {**self.options, **self.nodes.get(node, {})}
 
+    def twins_of(self, node: str) -> list[str]:
+        """The other nodes whose options select the same machine, as after copying a section.
+        Nodes without options of their own are selected by their names."""
+
+        def selection(name: str) -> Options:
+            return {key: value for key, value in self.options_of(name).items() if key != "delay"}
+
+        has_own = self.nodes.get(node, {}).keys() - {"delay"} or self.names_plug(node)
+        others = (name for name in self.nodes if name != node and has_own)
+        return [name for name in others if selection(name) == selection(node)]
+
+    def names_plug(self, node: str) -> bool:
+        """Otherwise some agents take the node's name for its plug."""
+        return not self.options_of(node).keys().isdisjoint({"plug", "port"})
+
 
 @dataclass(frozen=True, slots=True)
 class Fencing:

@@ -8,12 +8,14 @@ and positions are in sectors of 512 bytes; UUIDs in the canonical form (8-4-4-4-
 from enum import StrEnum
 from typing import NamedTuple
 
+from mdcluster.core.cures import Cure
+
 
 class Waiting(NamedTuple):
     """Something that does not go on: what it is (an array, a node, the cluster), and why.
 
     cause: a value of :class:`mdcluster.core.waits.Cause`. by: who is waited for: names of nodes,
-    UUIDs of devices. ends: completes "this ends when ...".
+    UUIDs of devices. ends: completes "this ends when ...". cures: the commands that it names.
     """
 
     subject: str
@@ -22,6 +24,7 @@ class Waiting(NamedTuple):
     cause: str = ""
     by: tuple[str, ...] = ()
     ends: str = ""
+    cures: tuple[Cure, ...] = ()
 
     @property
     def key(self) -> tuple[str, str, tuple[str, ...]]:
@@ -244,6 +247,7 @@ class MdstatArray(NamedTuple):
     mismatched_sectors: int = 0
     health: Health = Health.HEALTHY
     causes: tuple[str, ...] = ()  # of the problems in ArrayDetail
+    serving: int | None = None  # how many nodes run it and answer; None: unknown
 
 
 class MdstatData(NamedTuple):

@@ -18,6 +18,7 @@ KINDS: Final[dict[str, str]] = {
     "drill_started": "this node has fallen silent for a fence drill",
     "fence_run": "a fence agent run or a preempt has ended",
     "fence_started": "a fence provider has begun to act on a node",
+    "health_changed": "this node rates an array differently; counts the arrays by their rating",
     "io_held": "this node suspended its writes: its I/O lease expired",
     "io_resumed": "this node resumed its writes",
     "md_hangs": "md on this host is not responding",

@@ -13,8 +13,9 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from mdcluster.control.errors import ProtocolError
-from mdcluster.control.shape import plain
+from mdcluster.control.shape import build, plain
 from mdcluster.core import legacy
+from mdcluster.core.cures import Cure, cures_of
 from mdcluster.core.reasons import Reason
 
 SOCKET_PATH = "/run/mdcluster/control.sock"
@@ -89,6 +90,8 @@ def encode(message: Request | Reply | EventLine) -> bytes:
             del raw["dry_run"]  # an older daemon refuses the field, as it should if it is meant
         if isinstance(message, Reply) and message.code:
             raw["code"] = message.code
+            if cures := cures_of(message.text):
+                raw["cures"] = plain(cures)
     try:
         line = json.dumps(raw, separators=(",", ":"), allow_nan=False).encode() + b"\n"
     except (TypeError, ValueError) as bad:
@@ -141,8 +144,14 @@ def decode_answer(line: bytes) -> Reply | EventLine:
         code = raw.get("code", "")
         if not isinstance(code, str):
             raise ProtocolError("field 'code': expected a string")
-        text = legacy.received(code, text)
+        text = legacy.received(code, text, _cures(raw.get("cures", [])))
     return Reply(number, State(state), text, raw.get("data"))
+
+
+def _cures(raw: object) -> tuple[Cure, ...]:
+    if not isinstance(raw, list):
+        raise ProtocolError("field 'cures': expected a list")
+    return tuple(build(Cure, one, "field 'cures'", strict=False) for one in raw)
 
 
 def request_id(raw: object) -> int:

@@ -39,7 +39,10 @@ class NodeRole(StrEnum):
 
 
 class NodeInfo(NamedTuple):
-    """``since_s``: since when it is connected to this node, in seconds since the epoch; 0: not."""
+    """``since_s``: since when it is connected to this node, in seconds since the epoch; 0: not.
+
+    fenced: it is absent, and can write to no array.
+    """
 
     name: str
     uuid: str
@@ -52,6 +55,7 @@ class NodeInfo(NamedTuple):
     version: str = ""  # of its daemon; '' if unknown
     feature_level: int = 0  # the highest that it supports; 0 if unknown
     site: str = ""
+    fenced: bool = False
 
 
 class Quorum(NamedTuple):

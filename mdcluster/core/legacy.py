@@ -5,6 +5,7 @@ This is the only module that may look at the text of a refusal. Do not reword it
 
 from typing import Final
 
+from mdcluster.core.cures import Cure
 from mdcluster.core.reasons import Code, Reason
 
 NOTHING_CHANGED: Final = "nothing was changed"
@@ -24,7 +25,7 @@ def text_for_peer(reason: Reason) -> str:
     return f"array {reason}" if reason.startswith(_LEAVE) else str(reason)
 
 
-def received(code: str, text: str) -> Reason:
+def received(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
     """The refusal that a peer or the local daemon sent; an old one sends no code."""
     cause, _, hint = text.rpartition("; ")
     if not cause or hint not in (NOTHING_CHANGED, IF_MEANT, IF_OVERWRITTEN):
@@ -32,7 +33,7 @@ def received(code: str, text: str) -> Reason:
     code = code or _infer_code(cause, hint)
     if code == Code.LEAVE_ARRAY:
         cause = cause.removeprefix(f"{_LEAVE}: ")
-    return Reason(code, cause, hint)
+    return Reason(code, cause, hint, cures)
 
 
 def _infer_code(cause: str, hint: str) -> Code:

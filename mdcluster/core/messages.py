@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import ClassVar, get_args
 
+from mdcluster.core.cures import WireCures
 from mdcluster.core.features import added
 from mdcluster.core.model import (
     U32,
@@ -169,6 +170,7 @@ class ProposeReply:
     state: str
     text: Words
     code: str = added("", optional=True)  # of a refusal: see reasons.py
+    cures: WireCures = added((), since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +192,7 @@ class Advice:
     refusal: Words
     plan: Plan | None
     code: str = added("", optional=True)  # of a refusal: see reasons.py
+    cures: WireCures = added((), since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)

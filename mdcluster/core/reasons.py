@@ -7,6 +7,8 @@ as plain strings, so that a receiver can pass on one that it does not know.
 from enum import StrEnum
 from typing import Self
 
+from mdcluster.core.cures import Cure, Hint, cures_of
+
 
 class Code(StrEnum):
     """Why a request was refused; docs/reference/CONTROL.md explains each."""
@@ -32,7 +34,7 @@ class Code(StrEnum):
 
 
 class Reason(str):
-    """A message, "cause; hint", that carries its code wherever a string is accepted.
+    """A message, "cause; hint", that carries its code and cures wherever a string is accepted.
 
     String operations return a plain `str`: use `prefixed` to add context and keep the code.
     """
@@ -40,14 +42,17 @@ class Reason(str):
     code: str
     cause: str
     hint: str
+    cures: tuple[Cure, ...]
 
-    def __new__(cls, code: str, cause: str, hint: str = "") -> Self:
+    def __new__(cls, code: str, cause: str, hint: str = "", cures: tuple[Cure, ...] = ()) -> Self:
+        """cures: if neither text is a `Hint`."""
         self = super().__new__(cls, f"{cause}; {hint}" if hint else cause)
         self.code, self.cause, self.hint = str(code), str(cause), hint
+        self.cures = cures or (*cures_of(cause), *cures_of(hint))
         return self
 
-    def __reduce__(self) -> tuple[type[Self], tuple[str, str, str]]:
-        return type(self), (self.code, self.cause, self.hint)
+    def __reduce__(self) -> tuple[type[Self], tuple[str, str, str, tuple[Cure, ...]]]:
+        return type(self), (self.code, self.cause, str(self.hint), self.cures)
 
 
 def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
@@ -58,5 +63,5 @@ def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
 def prefixed(context: str, text: str) -> str:
     """Return "context: text", with the code of `text` if it has one."""
     if isinstance(text, Reason):
-        return Reason(text.code, f"{context}: {text.cause}", text.hint)
-    return f"{context}: {text}"
+        return Reason(text.code, f"{context}: {text.cause}", text.hint, text.cures)
+    return Hint(context, ": ", text) if cures_of(text) else f"{context}: {text}"

@@ -22,6 +22,8 @@ class Cause(StrEnum):
     MEMBER = "member"  # a node cannot use a member
     PATH = "path"  # a member's I/O is failing on this node, and its error gate retries it
     IO_ERROR = "io_error"  # a last copy has refused requests lately
+    REQUESTS = "requests"  # requests of applications have lately failed or stalled on a node
+    SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors
     UNGATED = "ungated"  # a member waits for its error gate
     FORK = "fork"  # two halves of an array were each used without the other
     RUNNER = "runner"  # no node runs the array

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from mdcluster.core.cures import DEVICE, NODE, Hint, mdcadm
 from mdcluster.core.leader.evaluation import state_of
 from mdcluster.core.leader.preparing import Missing
 from mdcluster.core.leader.sync_order import due_sync
@@ -14,7 +15,7 @@ from mdcluster.core.leader.tracks import Stage, Track
 from mdcluster.core.model import CLUSTER_KEY, ArrayId, ArrayState, Life, MemberState
 from mdcluster.core.quorum.explain import shortfall
 from mdcluster.core.reasons import Code, reason_of
-from mdcluster.core.rules.arrays import LAST_IS_LOST, free_slots
+from mdcluster.core.rules.arrays import free_slots, if_last_copy_is_lost
 from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.sites import misfit
@@ -106,7 +107,11 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
         text = (
             f"no quorum: {there} of {len(bound)} voters reachable; unreachable: {', '.join(gone)}"
         )
-        return text + short.cause, gone, f"{short.hosts} more voter(s) can be reached{short.ends}"
+        return (
+            text + short.cause,
+            gone,
+            Hint(f"{short.hosts} more voter(s) can be reached", short.ends),
+        )
     if node.role == "spectator":
         text = "this spectator hears no writer: it is unreachable, or an election is in progress"
         return text, gone, "this node hears a writer"
@@ -122,7 +127,7 @@ def _without_vote(node: "Node") -> Iterator[Wait]:
         if voter is None or voter.node in (None, other) or cluster.voter(other) is not None:
             continue
         text = f"{name} has no vote: its identity differs from the one on record ({voter.node})"
-        ends = f"you admit the new identity: mdcadm --admit {name}"
+        ends = Hint("you admit the new identity: ", mdcadm("--admit", name))
         yield Wait(other, Cause.VOTE, text, (name,), ends)
 
 
@@ -135,7 +140,7 @@ def _other_files(node: "Node") -> Iterator[Wait]:
     )
     if others:
         text = f"clusterips on {node.env.name} differs from that on: {', '.join(others)}"
-        ends = "the file is the same on all nodes and each has run mdcadm --reload"
+        ends = Hint("the file is the same on all nodes and each has run ", mdcadm("--reload"))
         yield Wait(CLUSTER_KEY, Cause.FILES, text, others, ends)
 
 
@@ -170,7 +175,8 @@ def _of_changes(node: "Node", track: Track) -> Iterator[Wait]:
         yield _in_stage(node, track)
     for device, why in track.unwritten if isinstance(state, ArrayState) and state.running else ():
         text = f"the writer {node.env.name} cannot write the superblock of {device}: {why}"
-        ends = "the writer can access the member, or you move the role: mdcadm --transfer NODE"
+        transfer = mdcadm("--transfer", NODE)
+        ends = Hint("the writer can access the member, or you move the role: ", transfer)
         if reason_of(why).code == Code.UNAVAILABLE:
             yield Wait(track.key, Cause.SUPERBLOCKS, text, (node.env.name, device), ends)
     if isinstance(state, ArrayState) and state.released:
@@ -206,8 +212,12 @@ def _of_release(state: ArrayState) -> Wait:
         Cause.RELEASE,
         "is being released: converting its superblocks to plain md",
         devices,
-        "all superblocks are written; if a member is lost for good, mdcadm "
-        f"{state.name} --fail detached; if all are, mdcadm --forget {state.name}",
+        Hint(
+            "all superblocks are written; if a member is lost for good, ",
+            mdcadm(state.name, "--fail", "detached"),
+            "; if all are, ",
+            mdcadm("--forget", state.name, risky=True),
+        ),
     )
 
 
@@ -254,17 +264,21 @@ def _sync_elsewhere(node: "Node", state: ArrayState) -> Iterator[Wait]:
         yield Wait(state.uuid, Cause.PASS, text, (node.env.name,), ends)
     elif state.exclusive:
         text = f"a sync ({kind}) is due, but no node has activated this exclusive array"
-        yield Wait(state.uuid, Cause.RUNNER, text, (), f"you run mdcadm --activate {state.name}")
+        activate = Hint("you run ", mdcadm("--activate", state.name))
+        yield Wait(state.uuid, Cause.RUNNER, text, (), activate)
 
 
 def _idle_spares(state: ArrayState) -> Iterator[Wait]:
     spares = [m for m in state.members if m.state is MemberState.SPARE and m.site]
     for role in free_roles(state) if spares else ():
         if why := misfit(state, replace(spares[0], role=role)):
-            ends = "that site's member returns, you --add one there, or you --remove all of its"
-            yield Wait(
-                state.uuid, Cause.MEMBER, f"spare {why}", (spares[0].device,), f"{ends} members"
+            ends = Hint(
+                "that site's member returns, or you add a disk there: ",
+                mdcadm(state.name, "--add", DEVICE),
+                "; to give up the site, run ",
+                mdcadm(state.name, "--remove", "failed"),
             )
+            yield Wait(state.uuid, Cause.MEMBER, f"spare {why}", (spares[0].device,), ends)
 
 
 def _suspended(node: "Node", writer: tuple[str, ...]) -> Iterator[Wait]:
@@ -303,7 +317,9 @@ def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:
     ends = "another node leaves the array"
     if any(slot.dirty for slot in state.slots):
         ends = "the bitmaps of failed nodes are resynced"
-        ends += "; run --readwrite or --resume to allow that" * state.still
+        if state.still:
+            option = "--resume" if state.paused_s else "--readwrite"
+            ends = Hint(ends, ", which needs ", mdcadm(option, state.name))
     elif state.kept_slots:
         ends = "the re-added member is in sync"
     yield Wait(state.uuid, Cause.RUNNER, text, out, ends)
@@ -322,25 +338,29 @@ def _silent(node: "Node", array: ArrayId, life: Life) -> Wait:
 
 
 def fencing_ends(name: str) -> str:
-    return (
+    return Hint(
         "the node answers or is fenced; only if its host is powered off (or data may be "
-        f"corrupted): mdcadm --fence-ack {name}"
+        "corrupted): ",
+        mdcadm("--fence-ack", name, risky=True),
     )
 
 
 def _misses(state: ArrayState, name: str, missing: Missing) -> Iterator[Wait]:
     found = sorted({m.device for m in state.writable} & set(missing))
     for device in found:
-        ends = "the node can access the member, or you set it faulty: mdcadm --fail"
+        fail = mdcadm(state.name, "--fail", device)
+        ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
         if state.running:  # the fault is that of one node, not of the member
             ends = "the node can access the member; other nodes can, so check its path to the disk"
         elif not survives_without(state, device):
-            ends = (
-                "the node can access the member, which has the last copy of some data; "
-                f"{LAST_IS_LOST}"
+            ends = Hint(
+                "the node can access the member, which has the last copy of some data; ",
+                if_last_copy_is_lost(state.name),
             )
         elif not survives_without(state, *found):
-            ends = "the node can access enough members; "
-            ends += "if they are permanently lost, --stop and --forget the array"
+            ends = Hint(
+                "the node can access enough members; if they are permanently lost, run ",
+                mdcadm("--stop", state.name, risky=True).then("--forget", state.name),
+            )
         text = f"{name} is missing {device}: {missing[device]}"
         yield Wait(state.uuid, Cause.MEMBER, text, (name, device), ends)

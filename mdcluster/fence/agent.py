@@ -8,7 +8,7 @@ could read them), action=off, then action=status; exit codes 0: done (status: on
 Rules of this file:
 
 * only a host that has options of its own in the settings is switched off: with those of another,
-  or with none, an agent might switch off anything;
+  or with none, an agent might switch off anything, and confirm the fence of a running host;
 * the agent's `delay` is served here, where a node that returns can still be spared. A run that
   has started is never taken back: the core keeps the node out until it ends;
 * a success is remembered and not repeated; then what the host sent is waited for (settle_ms). It
@@ -156,6 +156,8 @@ class AgentFence:
     def _why_not(self, ask: Fence) -> Waits | None:
         if ask.name not in self._agent.nodes:
             return Waits(f"there is no [fence.agent.nodes.{ask.name}] in the settings")
+        if self._agent.names_plug(ask.name) and (twins := self._agent.twins_of(ask.name)):
+            return Waits(f"{twins[0]} has the same plug; correct the settings, and reload them")
         now_ms = self._clock_ms()
         if waits := reprieve(ask, now_ms):
             return waits

@@ -34,14 +34,21 @@ def expected_of(
     return Expected(state.uuid, member.device, least_stamp(state, member, projected), identity)
 
 
-def foreign_write(path: str, expected: Expected) -> str:
-    """The evidence, as a sentence; '' if there is none."""
+def read_front(path: str) -> tuple[bytes, list[bytes]]:
+    """The superblock and the copies of the header. Raises MetadataError."""
+    with DeviceReader(path) as reader:
+        return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), header_copies(reader, [])
+
+
+def foreign_write(
+    path: str, expected: Expected, front: tuple[bytes, list[bytes]] | None = None
+) -> str:
+    """The evidence, as a sentence; '' if there is none. front: what `read_front` has just read."""
     try:
-        with DeviceReader(path) as reader:
-            raw = reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
-            if _is_as_expected(raw, header_copies(reader, []), path, expected):
-                return ""
+        raw, headers = front or read_front(path)
     except MetadataError:
+        return ""
+    if _is_as_expected(raw, headers, path, expected):
         return ""
     seen = look(path, probe=False)  # one reading may have met a write of the cluster
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):

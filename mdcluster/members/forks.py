@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
+from mdcluster.core.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.ledger import gone_at
 from mdcluster.core.model import CLUSTER_KEY, ArrayState, ClusterState, DeviceId, Entry
 from mdcluster.core.reasons import Code, Reason
@@ -29,7 +30,8 @@ class ForkedMember:
 
 
 def how_to_resolve(name: str) -> str:
-    return f"choose the half to keep: mdcadm --resolve-fork {name} --keep=MEMBER"
+    cure = mdcadm("--resolve-fork", name, "--keep", DEVICE, risky=True)
+    return Hint("choose the half to keep: ", cure)
 
 
 def fork_reason(path: str, name: str) -> Reason:

@@ -180,14 +180,15 @@ class Members:
         return bool(self._writes)
 
     def expected(self, array: ArrayId) -> dict[DeviceId, Expected]:
-        """What the members must show that md has open here, and that the cluster writes to."""
+        """What the members must show that the cluster writes to. Of an array that runs here,
+        only those that md has open."""
         entry, opened = self._entries().get(array), self._in_use_by(array)
         if entry is None or not isinstance(entry.state, ArrayState) or entry.state.released:
             return {}
         return {
-            m.device: expected_of(entry.state, m, self._projected(array), opened[m.device])
+            m.device: expected_of(entry.state, m, self._projected(array), opened.get(m.device))
             for m in entry.state.writable
-            if m.device in opened
+            if m.device in opened or not opened
         }
 
     async def _refuse_adopted(self, paths: Iterable[str]) -> None:

@@ -53,15 +53,19 @@ class Ownership:
         self._checked_ms: dict[Identity, int] = {}
         self._passed: dict[str, tuple[str | None, bytes]] = {}  # by path: for whom, which headers
 
-    def check(self, path: str, identity: Identity | None = None) -> None:
+    def check(
+        self, path: str, identity: Identity | None = None, copies: list[bytes] | None = None
+    ) -> None:
         """Raise AdoptedError if another cluster owns the device. An unreadable one passes.
 
         identity: of the open member; another disk that has taken its path says nothing about it.
+        copies: of its header, if they have just been read.
         """
         ours = self.cluster_uuid()
         try:
-            with DeviceReader(path) as device:
-                copies = header_copies(device, [])
+            if copies is None:
+                with DeviceReader(path) as device:
+                    copies = header_copies(device, [])
             read = ours, hashlib.sha256(b"".join(copies)).digest()
             if self._passed.get(path) == read:
                 return

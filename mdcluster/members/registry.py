@@ -63,6 +63,10 @@ class Registry:
         self._paths: dict[DeviceId, str] = {}
         self._identities: dict[DeviceId, Identity] = {}
         self._owned: tuple[Owned, ...] = ()
+        self.returned: frozenset[DeviceId] = frozenset()
+        """Open members that the latest scan saw only as other devices."""
+        self.absent: set[DeviceId] = set()
+        """Devices that had a path, and that no scan has seen since."""
         self._hints = {} if places is None else load_places(places)
         self._kept = dict(self._hints)
         self._scanned_at_ms: float | None = None
@@ -113,6 +117,7 @@ class Registry:
         if len(self._paths) >= REMEMBERED_MAX and device not in self._paths:
             self._make_room()
         self._paths[device] = path
+        self.absent.discard(device)
         if identity is not None:
             self._identities[device] = identity
 
@@ -229,6 +234,12 @@ class Registry:
                 if device is not None:
                     seen.setdefault(device, []).append(one)
         in_use = self._in_use()
+        self.absent = {*self._paths, *self._kept} - seen.keys() - in_use.keys()
+        self.returned = frozenset(
+            device
+            for device in seen.keys() & in_use.keys()
+            if all(one.identity != in_use[device] for one in seen[device])
+        )
         for device, same in seen.items():
             # Copies: the device that was known before goes on; if none was, none is believed.
             if device in in_use:

@@ -1,18 +1,22 @@
 """The health of each array and of the cluster: the one source for every report and test. Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import ArrayDetail, ArrayWord, Health, MdstatArray, Waiting
 from mdcluster.control.status import ClusterStatus, NodeRole
-from mdcluster.core.model import ArrayId, ArrayState, MemberState, NodeId
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NodeId
 from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
+from mdcluster.core.rules.geometry import redundant_everywhere
+from mdcluster.core.rules.sites import indispensable_sites
 from mdcluster.core.rules.unowned import is_unowned
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
 from mdcluster.core.why import fencing_ends
 from mdcluster.requests.views import names_of
+from mdcluster.requests.waits import with_cures
 
 PROBLEMS_MAX: Final = 64
 """Per reply, the worst first."""
@@ -26,7 +30,7 @@ _OF_NODE: Final = frozenset({Cause.WRITER, Cause.LEASE, Cause.HUNG})
 """They concern every array of the node that reports them."""
 _BLOCKING: Final = _OF_NODE | {
     *(Cause.PATH, Cause.SUSPENDED, Cause.UNRELEASED, Cause.CATCHING_UP),
-    *(Cause.LEAVING, Cause.LEFT, Cause.UNKNOWN),
+    *(Cause.LEAVING, Cause.LEFT, Cause.UNKNOWN, Cause.REQUESTS),
 }
 """I/O waits or fails on the node that reports them."""
 _DEGRADING: Final = frozenset(
@@ -58,19 +62,29 @@ def _is_problem(wait: Waiting) -> bool:
 def worth_sharing(waits: Iterable[Waiting]) -> tuple[Waiting, ...]:
     """What other nodes need for their own verdict."""
     lasting = (w for w in waits if w.since_ms >= SHARED_AFTER_MS and w.cause != Cause.WRITER)
-    return tuple(filter(_is_problem, lasting))
+    return tuple(w for w in lasting if _is_problem(w) or w.cause == Cause.SLOW)
 
 
 class Assessment:
-    """local: this node's waits. shared: those of other nodes, by their names."""
+    """local: this node's waits. shared: those of other nodes, by their names.
+
+    absent: disks that this node no longer finds, so that no cure relies on them.
+    """
 
     def __init__(
-        self, view: NodeView, local: Iterable[Waiting], shared: Mapping[str, Iterable[Waiting]]
+        self,
+        view: NodeView,
+        local: Iterable[Waiting],
+        shared: Mapping[str, Iterable[Waiting]],
+        absent: Container[DeviceId] = (),
     ) -> None:
+        self._absent = absent
         self._view = view
         self._names = names_of(view)
         self._of_node: list[Waiting] = []
         self._by_subject: defaultdict[str, list[_Finding]] = defaultdict(list)
+        local = tuple(local)
+        self._slow = [wait for wait in local if wait.cause == Cause.SLOW]
         for wait in filter(_is_problem, local):
             is_mine = wait.cause != Cause.LEASE or wait.subject == view.name
             if wait.cause in _OF_NODE and is_mine:
@@ -80,6 +94,9 @@ class Assessment:
                 self._add(Health.BLOCKED if blocks else Health.DEGRADED, wait)
         for name, waits in sorted(shared.items()):
             for wait in waits:
+                if wait.cause == Cause.SLOW:
+                    self._slow.append(wait)
+                    continue
                 subject = name if wait.cause == Cause.HUNG else wait.subject
                 told = wait._replace(subject=subject, reason=f"{wait.reason} (reported by {name})")
                 self._add(Health.DEGRADED, told)
@@ -90,9 +107,23 @@ class Assessment:
             known.append((health, wait))
 
     def of_array(self, state: ArrayState) -> Condition:
-        live = (life for life in state.running if life not in self._view.silent)
-        serving = tuple(sorted(self._name(life.node) for life in live))
+        serving = self._serving(state)
         return _condition(self._findings(state, serving), serving)
+
+    def _serving(self, state: ArrayState) -> tuple[str, ...]:
+        live = (life for life in state.running if life not in self._view.silent)
+        return tuple(sorted(self._name(life.node) for life in live))
+
+    def with_slow_members(
+        self, waits: Iterable[Waiting], states: Iterable[ArrayState]
+    ) -> tuple[Waiting, ...]:
+        """With one entry for each slow member, in place of the nodes' single reports."""
+        found = [wait for wait in waits if wait.cause != Cause.SLOW]
+        for state in states if self._slow else ():
+            for member in state.in_sync:
+                if reports := [wait for wait in self._slow if member.device in wait.by]:
+                    found.append(_slow_member(reports, self._serving(state)))
+        return tuple(found)
 
     def of_arrays(self, states: Iterable[ArrayState]) -> dict[ArrayId, Condition]:
         return {state.uuid: self.of_array(state) for state in states}
@@ -131,8 +162,8 @@ class Assessment:
         absent_here = is_voter and wanted_here and view.me not in state.running
         if state.active and (absent_here or not serving):
             found.append((Health.BLOCKED, _not_served(state, view.name if serving else "")))
-        if state.degraded:
-            found.append((Health.DEGRADED, _lost_redundancy(state, view.cluster.level)))
+        if weakness := _single_point_of_failure(state, view.cluster.level, self._absent):
+            found.append((Health.DEGRADED, weakness))
         if unreadable := unreadable_in(state):
             text = f"no member can supply these sectors, so reads fail: {in_words(unreadable)}"
             ends = "you overwrite them: restore the files that use them from a backup"
@@ -148,8 +179,9 @@ class Assessment:
 
 
 def _condition(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> Condition:
-    ranked = sorted(findings, key=lambda one: _ORDER.index(one[0]))
-    problems = tuple(dict.fromkeys(wait for _, wait in ranked))[:PROBLEMS_MAX]
+    """Failing requests come after the causes that may explain them."""
+    ranked = sorted(findings, key=lambda x: (_ORDER.index(x[0]), x[1].cause == Cause.REQUESTS))
+    problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
     return Condition(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
 
 
@@ -161,28 +193,67 @@ def _not_served(state: ArrayState, node: str) -> Waiting:
     return Waiting(state.name, text, 0, Cause.RUNNER, (node,) if node else (), ends)
 
 
-def _lost_redundancy(state: ArrayState, level: int) -> Waiting:
+def _single_point_of_failure(
+    state: ArrayState, level: int, absent: Container[DeviceId]
+) -> Waiting | None:
+    """Unless every role is in sync, and the data survives the loss of any member and any site."""
+    name, by = state.name, tuple[str, ...]()
+    if state.degraded:
+        text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
+        ends = _until_in_sync(state, level, absent)
+    elif not redundant_everywhere(state):
+        text = "has no mirror"
+        cure = mdcadm("--grow", name, "--raid-devices=2", "--add", DEVICE)
+        ends = Hint("you run ", cure)
+    elif state.suspect:
+        text = f"a member may lack these sectors: {in_words(state.suspect)}"
+        ends = Hint("their repair has finished", _before_sync(state, level))
+    elif sites := indispensable_sites(state):
+        by = tuple(m.device for m in state.in_sync if m.site == sites[0])
+        text = f"site {sites[0]} has every copy of some data, which would be lost with it"
+        cure = mdcadm(name, "--add", DEVICE, "--replace", by[-1], "--with", DEVICE)
+        ends = Hint("you move a copy to a disk at another site: ", cure)
+    else:
+        return None
+    return Waiting(name, text, 0, Cause.DEGRADED, by, ends)
+
+
+def _until_in_sync(state: ArrayState, level: int, absent: Container[DeviceId]) -> str:
     name, states = state.name, {member.state for member in state.members}
     if state.snapshot is not None and state.degraded == 1:
-        ends = f"you run mdcadm --rejoin {state.snapshot.name}"
-    elif MemberState.RECOVERING in states or (state.still and MemberState.SPARE in states):
-        ends = f"the recovery has finished{_before_recovery(state, level)}"
-    elif any(member.by_bitmap for member in (*state.members, *state.removed)):
-        ends = f"you run mdcadm {name} --re-add missing, or mdcadm {name} --add DEVICE"
-    else:
-        ends = f"you run mdcadm {name} --add DEVICE"
-    text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
-    return Waiting(name, text, 0, Cause.DEGRADED, (), ends)
+        return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
+    if MemberState.RECOVERING in states or (state.still and MemberState.SPARE in states):
+        return Hint("the recovery has finished", _before_sync(state, level))
+    add = mdcadm(name, "--add", DEVICE)
+    if any(m.by_bitmap and m.device not in absent for m in (*state.members, *state.removed)):
+        return Hint("you run ", mdcadm(name, "--re-add", "missing"), ", or ", add)
+    return Hint("you run ", add)
 
 
-def _before_recovery(state: ArrayState, level: int) -> str:
+def _before_sync(state: ArrayState, level: int) -> str:
     if state.still:
-        option = "--resume" if state.paused_s else "--readwrite"
+        arguments = "--resume" if state.paused_s else "--readwrite", state.name
     elif not (state.active or is_unowned(state, level)):
-        option = "--activate" if state.exclusive else "--assemble"
+        arguments = to_start(state.name, exclusive=state.exclusive)
     else:
         return ""
-    return f", which needs mdcadm {option} {state.name}"
+    return Hint(", which needs ", mdcadm(*arguments))
+
+
+def _slow_member(reports: Sequence[Waiting], serving: Sequence[str]) -> Waiting:
+    """A disk is slow for every node; a path is slow for one."""
+    nodes = sorted({wait.by[0] for wait in reports})
+    where, ends = ", ".join(nodes), "the disk or the path to it is faster"
+    if unaffected := [node for node in serving if node not in nodes]:
+        text = f"not on {', '.join(unaffected)}, so the path is slow"
+        ends = f"the path from {where} is faster; check its cables, ports and multipath -ll"
+    elif len(nodes) > 1:
+        text = "every node sees that, so the disk or its storage box is slow"
+        ends = "the disk is faster; check the storage box, or replace the disk"
+    else:
+        text = "no other node runs the array"
+    by = (*nodes, reports[0].by[-1])
+    return reports[0]._replace(reason=f"{reports[0].reason}; {text}", by=by, ends=ends)
 
 
 def _of_peers(status: ClusterStatus) -> Iterator[Waiting]:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
+from mdcluster.core.cures import cures_of
 from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId, Snapshot
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.devnames import kernel_names, plain_name
@@ -42,10 +43,11 @@ def with_paths(
     if not _UUID.search(text):
         return text
     members = {member.device: member for state in arrays for member in state.members}
+    in_commands = {word for cure in cures_of(text) for one in cure.commands for word in one}
 
     def name(found: re.Match[str]) -> str:
         device = DeviceId(found[0])
-        if device in paths or device not in members:
+        if device in paths or device not in members or device in in_commands:
             return paths.get(device, device)
         number = members[device].number
         if device in former_paths:
@@ -53,7 +55,8 @@ def with_paths(
         return f"{device} (member {number})"
 
     if isinstance(text, Reason):
-        return Reason(text.code, _UUID.sub(name, text.cause), _UUID.sub(name, text.hint))
+        cause, hint = _UUID.sub(name, text.cause), _UUID.sub(name, text.hint)
+        return Reason(text.code, cause, hint, text.cures)
     return _UUID.sub(name, text)
 
 

@@ -22,6 +22,8 @@ def resize(
         for m in state.members
     }
     size = _new_size(args, state, min(rooms.values()))
+    if size == state.size_sectors:  # the refusal names a spare or faulty member that is in the way
+        size = _new_size(args, state, min(rooms[m.device] for m in state.members if m.role >= 0))
     small = (m for m in state.members if m.data_size_sectors < size <= rooms[m.device])
     grown = tuple((m.device, rooms[m.device]) for m in small)
     change = SetSize(state.uuid, size, grown)

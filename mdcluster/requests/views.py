@@ -40,6 +40,7 @@ from mdcluster.control.status import (
     WitnessInfo,
 )
 from mdcluster.control.verbs import Scope
+from mdcluster.core.cures import DEVICE, NODE, Cure, Hint, mdcadm
 from mdcluster.core.features import FIRST_LEVEL
 from mdcluster.core.ledger import votes_of
 from mdcluster.core.membership import WRITABLE
@@ -48,6 +49,7 @@ from mdcluster.core.model import (
     ArrayId,
     ArrayState,
     DeviceId,
+    Life,
     Member,
     MemberState,
     NodeId,
@@ -85,7 +87,8 @@ class Here:
     paths, numbers: of devices that were seen (major and minor of block devices). former_paths: of
     those that are not to be found now. statuses: of the arrays the driver runs. links: by
     node name. spectators: names of clusterips lines that are. since_s: when nodes came that are
-    here, in seconds since the epoch. now_ms: on the core's clock.
+    here, in seconds since the epoch. now_ms: on the core's clock. left_idle: nodes that ran
+    no array when they disconnected.
     """
 
     now_ms: int
@@ -97,6 +100,7 @@ class Here:
     spectators: frozenset[str] = frozenset()
     since_s: Mapping[NodeId, int] = field(default_factory=dict)
     updated_s: Mapping[str, int] = field(default_factory=dict)
+    left_idle: frozenset[NodeId] = frozenset()
 
 
 def states_of(view: NodeView) -> tuple[ArrayState, ...]:
@@ -117,6 +121,15 @@ def names_of(view: NodeView) -> dict[NodeId, str]:
     return names | dict(view.names) | {view.me.node: view.name}
 
 
+def listed_lives(view: NodeView) -> set[Life]:
+    """The incarnations that may still write to some member, as committed or about to be."""
+    stored = (entry.state for entry in view.entries if isinstance(entry.state, ArrayState))
+    listed = set(view.cluster.writers)
+    for state in (*stored, *view.states):
+        listed.update(state.running, (life for life, _ in state.unfenced))
+    return listed
+
+
 # --- the cluster ---------------------------------------------------------------------------------
 
 
@@ -135,7 +148,7 @@ def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
         lease_ms_left=max(view.lease_until_ms - here.now_ms, 0) if writing else None,
         io_lease_ms_left=None if view.role == "spectator" else io_lease_ms,
         quorum=quorum_of(view),
-        nodes=tuple(_nodes(view, here)),
+        nodes=_with_fenced(view, here, tuple(_nodes(view, here))),
         waiting=waiting(view),
         version=version,
         feature_level=view.cluster.level,
@@ -194,6 +207,16 @@ def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:
         yield _node(view, here, nodes.get(name), name)
 
 
+def _with_fenced(view: NodeView, here: Here, nodes: tuple[NodeInfo, ...]) -> tuple[NodeInfo, ...]:
+    """An absent voter is fenced once no commit lists it. Without a writer that may be outdated."""
+    absent = {voter.node for voter in view.cluster.voters} - alive(view) - here.left_idle - {None}
+    is_current = _writer(view) and (view.role == "spectator" or not view.holding_all)
+    if not (absent and is_current):
+        return nodes
+    fenced = absent - {life.node for life in listed_lives(view)}
+    return tuple(node._replace(fenced=node.uuid in fenced) for node in nodes)
+
+
 def _node(view: NodeView, here: Here, node: NodeId | None, name: str) -> NodeInfo:
     level = dict(view.levels).get(node, 0) if node is not None else 0
     version = dict(view.versions).get(node, "") if node is not None else ""
@@ -240,7 +263,9 @@ def _two_owners(state: ArrayState, names: dict[str, str]) -> Iterator[Waiting]:
     if state.exclusive and len(nodes := {life.node for life in state.running}) > 1:
         owners = tuple(sorted(names.get(node, node) for node in nodes))
         text = f"is exclusive, but active on {' and '.join(owners)} for a migration"
-        ends = f"you run mdcadm --deactivate {state.name} on the node that does not use it"
+        ends = Hint(
+            "you run ", mdcadm("--deactivate", state.name, node=NODE), ", which does not use it"
+        )
         yield Waiting(state.name, text, 0, Cause.TWO_OWNERS.value, owners, ends)
 
 
@@ -249,11 +274,11 @@ def _still(state: ArrayState) -> Iterator[Waiting]:
     if state.paused_s:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(state.paused_s))
         text = f"paused since {since}: no resync, recovery or spare activation"
-        ends = f"you run mdcadm --resume {state.name}"
+        ends = Hint("you run ", mdcadm("--resume", state.name))
         since_ms = max(int(time.time()) - state.paused_s, 0) * 1000
         yield Waiting(state.name, text, since_ms, Cause.PAUSED.value, (), ends)
     if state.readonly:
-        ends = f"you run mdcadm --readwrite {state.name}"
+        ends = Hint("you run ", mdcadm("--readwrite", state.name))
         yield Waiting(state.name, "read-only on every node", 0, Cause.READONLY.value, (), ends)
 
 
@@ -279,7 +304,8 @@ def why(
         found = (*found, Waiting(link.name, text, int(since_ms), Cause.REFUSED.value, by, ends))
     for name in strangers:
         text = f"the kernel runs cluster array {name}, which this node has no record of"
-        ends = f"you stop it (mdadm --stop /dev/{name}) or restore this node's state directory"
+        stop = Cure((("mdadm", "--stop", f"/dev/{name}"),), view.name)
+        ends = Hint("you restore this node's state directory, or run ", stop)
         found = (*found, Waiting(name, text, 0, Cause.UNKNOWN.value, (view.name,), ends))
     if persist_problem:
         cause, ends = Cause.STATE_DIRECTORY.value, WRITABLE
@@ -293,12 +319,14 @@ def _adopted(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
     for state in states_of(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
             text = f"{member.device} belongs to {taken[member.device]}, which has adopted it"
+            forget = mdcadm("--stop", state.name, risky=True).then("--forget", state.name)
             if member in state.writable:
                 text += "; the copy in this cluster is outdated"
-                ends = "you --stop and --forget the array here, and use the other cluster"
+                ends = Hint("you use the other cluster, and here run ", forget)
             else:
                 text += "; each cluster may have writes that the other lacks"
-                ends = "you --remove the member, or --stop and --forget the array here"
+                remove = mdcadm(state.name, "--remove", member.device)
+                ends = Hint("you run ", remove, ", or give up this copy: ", forget)
             yield Waiting(state.name, text, 0, Cause.MEMBER.value, (member.device,), ends)
 
 
@@ -314,9 +342,10 @@ def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
         text = f"found members of array {array}, which this node has no record of"
         if view.cluster.uuid not in ("", members[0].cluster_uuid):
             text += f"; they belong to an earlier cluster of this name ({members[0].cluster_uuid})"
-        ends = (
-            "a voter that knows the array returns, or you run mdcadm --adopt --force (corrupts "
-            "data if any host still writes to it)"
+        ends = Hint(
+            "a voter that knows the array returns, or you run ",
+            mdcadm("--adopt", "--force", *[DEVICE] * len(members), risky=True),
+            " (corrupts data if any host still writes to it)",
         )
         by = tuple(sorted(member.device for member in members))
         yield Waiting(members[0].array_name, text, 0, Cause.UNKNOWN.value, by, ends)

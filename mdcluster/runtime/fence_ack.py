@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 
 from mdcluster.core.events import FenceAcked
-from mdcluster.core.model import ArrayState, Life, NodeId
+from mdcluster.core.model import Life, NodeId
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
@@ -61,6 +61,4 @@ def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
 
 def _listed(view: NodeView, nodes: list[NodeId]) -> set[Life]:
     """Their incarnations that some array, or some later change, may wait for."""
-    states = [entry.state for entry in view.entries if isinstance(entry.state, ArrayState)]
-    lives = (life for s in states for life in (*s.running, *(x for x, _ in s.unfenced)))
-    return {life for life in (*lives, *view.cluster.writers) if life.node in nodes}
+    return {life for life in views.listed_lives(view) if life.node in nodes}

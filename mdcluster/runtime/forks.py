@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from mdcluster.control.arrays import ArrayDetail, Waiting
+from mdcluster.core.cures import Hint
 from mdcluster.core.model import ArrayState
 from mdcluster.core.rules.forks import is_forked
 from mdcluster.core.waits import Cause
@@ -80,7 +81,7 @@ class ForkMonitor:
             paths = ", ".join(sorted(one.seen.path for one in members))
             text = f"is forked: the other half, on {paths}, may hold writes that the array lacks"
             by = tuple(sorted(one.device for one in members))
-            yield Waiting(name, text, 0, Cause.FORK.value, by, f"you {how_to_resolve(name)}")
+            yield Waiting(name, text, 0, Cause.FORK.value, by, Hint("you ", how_to_resolve(name)))
 
     def with_forks(self, detail: ArrayDetail) -> ArrayDetail:
         members = self._halves().get(detail.uuid, ())

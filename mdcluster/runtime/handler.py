@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 from uuid import uuid4
 
-from mdcluster.control.arrays import ArrayDetail, MdstatData, SyncInfo, Waited, Waiting
+from mdcluster.control.arrays import ArrayDetail, Health, MdstatData, SyncInfo, Waited, Waiting
 from mdcluster.control.history import HistoryData
 from mdcluster.control.plan import PlanData
 from mdcluster.control.protocol import Request
@@ -72,6 +72,7 @@ from mdcluster.requests.speed import Speeds
 from mdcluster.requests.survivor import Survivor
 from mdcluster.requests.waits import Waits
 from mdcluster.runtime import asking, observe
+from mdcluster.runtime.evidence import Evidence
 from mdcluster.runtime.fence_ack import confirm_fencing, dead_nodes
 from mdcluster.runtime.forks import ForkMonitor
 from mdcluster.runtime.gate_waits import gate_waits
@@ -138,6 +139,7 @@ class Surroundings:
     forks: ForkMonitor | None = None
     prepare_reload: Callable[[], Awaitable[None]] | None = None
     shutdown: Shutdown | None = None
+    evidence: Evidence | None = None
 
 
 class Handler:
@@ -166,6 +168,7 @@ class Handler:
         self._mdstat_rows = MdstatRows(self._speeds)
         self._waits = Waits()
         self._last_conditions: dict[ArrayId, health.Condition] = {}
+        self._left_idle: set[NodeId] = set()
         self._since_s: dict[NodeId, int] = {}
         self._stamps: dict[str, Stamp] = {}
         self._updated_s: dict[str, int] = {}
@@ -206,7 +209,9 @@ class Handler:
             case Verb.STATUS:
                 status = views.status(view, here, self._around.version)
                 status, waits = self._around.with_mesh(status), self._waiting(view)
-                found = self._assess(view, waits).of_cluster(status, views.states_of(view))
+                assessment, states = self._assess(view, waits), views.states_of(view)
+                found = assessment.of_cluster(status, states)
+                waits = assessment.with_slow_members(waits, states)
                 return status._replace(
                     waiting=for_reply(waits), health=found.health, problems=found.problems
                 )
@@ -223,18 +228,28 @@ class Handler:
         view, here = self._brief(), replace(self._here(()), statuses=statuses)
         views.note_progress(view, self._speeds, here.now_ms)
         found, rows = self._conditions(), views.mdstat(view, here, self._speeds).arrays
-        return MdstatData(tuple(health.in_mdstat(x, found.get(ArrayId(x.uuid))) for x in rows))
+        rated = ((row, found.get(ArrayId(row.uuid))) for row in rows)
+        return MdstatData(
+            tuple(
+                health.in_mdstat(row, one)._replace(serving=len(one.serving) if one else None)
+                for row, one in rated
+            )
+        )
 
     def _assess(self, view: NodeView, waits: tuple[Waiting, ...]) -> health.Assessment:
         names, heard = views.names_of(view), self._runtime.inquiry.heard(view.up)
         shared = {names[node]: health.worth_sharing(theirs) for node, theirs in heard.items()}
-        return health.Assessment(view, waits, shared)
+        return health.Assessment(view, waits, shared, self._around.registry.absent)
 
     def _conditions(self) -> dict[ArrayId, health.Condition]:
         view = self._view()
         waits = self._waiting(view)
         self._runtime.inquiry.announce(view.up, health.worth_sharing(waits))
+        before = _ratings(self._last_conditions)
         self._last_conditions = self._assess(view, waits).of_arrays(views.states_of(view))
+        if (ratings := _ratings(self._last_conditions)) != before:
+            blocked = sum(rating is Health.BLOCKED for rating in ratings.values())
+            observe.tell("health_changed", {"blocked": blocked, "degraded": len(ratings) - blocked})
         return self._last_conditions
 
     async def watch_health(self) -> None:
@@ -277,8 +292,10 @@ class Handler:
         names = views.names_of(view)
         own = self._why(view := self._view())
         found = merged(own, {names[node]: waits for node, waits in answers.items()})
+        assessment, states = self._assess(view, own.waiting), views.states_of(view)
+        found = found._replace(waiting=assessment.with_slow_members(found.waiting, states))
         told = {wait.key for wait in found.waiting}
-        conditions = self._assess(view, own.waiting).of_arrays(views.states_of(view)).values()
+        conditions = assessment.of_arrays(states).values()
         problems = (w for one in conditions for w in one.problems if w.key not in told)
         return found._replace(problems=tuple(dict.fromkeys(problems))[: health.PROBLEMS_MAX])
 
@@ -291,10 +308,16 @@ class Handler:
         around = self._around
         owned, strangers = around.registry.owned, around.driver.strangers
         found = views.why(view, self._runtime.persist_problem, owned, strangers, self._refused())
+        states = views.states_of(view)
         if isinstance(around.driver, GatedDriver):
-            gates = gate_waits(around.driver, views.states_of(view), view.name)
+            gates = gate_waits(around.driver, states, view.name)
             found = found._replace(waiting=(*found.waiting, *gates))
-        places = views.states_of(view), around.registry.paths, around.registry.former_paths
+        if around.evidence and (lacks := tuple(around.evidence.waiting(states, view.name))):
+            # The measurement knows whether the disk has returned, so it replaces an equal wait.
+            keys = {wait.key for wait in lacks}
+            others = (wait for wait in found.waiting if wait.key not in keys)
+            found = found._replace(waiting=(*others, *lacks))
+        places = states, around.registry.paths, around.registry.former_paths
         reasons = {text: with_paths(text, *places) for text in {w.reason for w in found.waiting}}
         told = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)
         if not self._runtime.persist_problem:
@@ -320,9 +343,11 @@ class Handler:
         view, here = self._view(), self._here((state.uuid,))
         views.note_progress(view, self._speeds, here.now_ms)
         waits = self._waiting(view)
-        waiting = tuple(w for w in waits if w.subject == state.name)
+        assessment = self._assess(view, waits)
+        own = (wait for wait in waits if wait.subject == state.name)
+        waiting = assessment.with_slow_members(own, (state,))
         detail = views.detail(view, here, state, self._speeds)
-        detail = health.in_detail(detail, self._assess(view, waits).of_array(state))
+        detail = health.in_detail(detail, assessment.of_array(state))
         detail = detail._replace(stopped_here=self._stopped_here(state))
         if self._around.forks:
             detail = self._around.forks.with_forks(detail)
@@ -383,6 +408,12 @@ class Handler:
 
     def _observe(self, kind: str, facts: observe.Facts) -> None:
         """Something happened: who waits looks again."""
+        if kind == "health_changed":  # a look has told this
+            return
+        if kind == "node_down":
+            node = NodeId(str(facts["node"]))
+            listed = any(life.node == node for life in views.listed_lives(self._brief()))
+            (self._left_idle.discard if listed else self._left_idle.add)(node)
         if kind != "sync_moved":
             self._changed.set()
         if not self._looks:
@@ -413,6 +444,7 @@ class Handler:
             statuses=self._statuses(arrays),
             links=self._links(),
             spectators=self._around.spectators(),
+            left_idle=frozenset(self._left_idle),
             since_s=self._nodes_since(self._brief()),
             updated_s=self._updates(self._brief()),
         )
@@ -499,10 +531,11 @@ class Handler:
             raise RequestError(f"not reloaded: {error}") from None
 
     async def _shut_down(self, shutdown: Shutdown, sink: ReplySink) -> None:
-        nodes = (await shutdown.plan()).changes[0].first
+        planned = await shutdown.plan()
+        names = ", ".join(one.node for one in planned.changes[0].first)
         try:
             await shutdown.stop_peers()
-            sink.done(f"stopping the daemons of {', '.join(one.node for one in nodes)}")
+            sink.done("; ".join([f"stopping the daemons of {names}", *planned.risks]))
         finally:
             shutdown.stop_here()
 
@@ -744,6 +777,11 @@ class Handler:
             state = find_array(views.states_of(view), name)
             return views.started(view, state, self._statuses((state.uuid,)).get(state.uuid))
         return None
+
+
+def _ratings(conditions: Mapping[ArrayId, health.Condition]) -> dict[ArrayId, Health]:
+    """Of the arrays that are not healthy."""
+    return {array: one.health for array, one in conditions.items() if one.problems}
 
 
 def _has_words(args: ManageArgs) -> bool:

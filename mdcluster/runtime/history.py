@@ -29,7 +29,7 @@ FILE_MAX_BYTES: Final = 512 * 1024
 WAITING_MAX: Final = 1024
 CLOSE_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
-_QUIET: Final = frozenset({"sync_moved", "committed"})
+_QUIET: Final = frozenset({"sync_moved", "committed", "health_changed"})
 """Kinds that come often; what a commit has changed is told as `changed`."""
 _REPEATED: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
 """Kinds that are told again while the same goes on; kept once, if nothing else was told."""
@@ -48,10 +48,7 @@ class History:
         self._old = state_dir / f"{FILE}.old"
         self._term = term
         self._kept: deque[HistoryEntry] = deque(maxlen=KEPT_MAX)
-        for path in (self._old, self._path):
-            for entry in _read(path):
-                if not self._kept or entry.number > self._kept[-1].number:
-                    self._kept.append(entry)
+        self._kept.extend(stored_entries(state_dir))
         self._number = self._kept[-1].number if self._kept else 0
         self._told: deque[tuple[str, ...]] = deque(maxlen=REMEMBERED)
         self._lines: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
@@ -129,6 +126,14 @@ class History:
 def _text(fields: dict[str, Any]) -> str:
     """What it says beside the fields of their own."""
     return details({key: value for key, value in fields.items() if key not in _LEFT_OUT})
+
+
+def stored_entries(state_dir: Path) -> list[HistoryEntry]:
+    entries: list[HistoryEntry] = []
+    for entry in (*_read(state_dir / f"{FILE}.old"), *_read(state_dir / FILE)):
+        if not entries or entry.number > entries[-1].number:
+            entries.append(entry)
+    return entries
 
 
 def _read(path: Path) -> Iterator[HistoryEntry]:

@@ -10,12 +10,14 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
 from typing import ClassVar
 
 from mdcluster.control.arrays import Waiting
 from mdcluster.control.protocol import LINE_MAX_BYTES
 from mdcluster.control.status import WhyData
+from mdcluster.core.cures import WireCures, from_wire
+from mdcluster.core.features import added
 from mdcluster.core.model import NodeId, Words
 
 DEADLINE_S = 1.0
@@ -56,6 +58,11 @@ class WaitRecord:
     cause: str
     by: tuple[Words, ...]
     ends: Words
+    cures: WireCures = added((), since=6, optional=True)
+
+    def waiting(self) -> Waiting:
+        fields = self.subject, self.reason, self.since_ms, self.cause, self.by, self.ends
+        return Waiting(*fields, from_wire(self.cures))
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +127,7 @@ class Inquiry:
             for key in asked:
                 self._pending.pop(key, None)
         return {
-            node: [Waiting(*astuple(wait)) for wait in reply.result().waits]
+            node: [wait.waiting() for wait in reply.result().waits]
             for (node, _), reply in asked.items()
             if reply.done()
         }
@@ -133,7 +140,7 @@ class Inquiry:
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
         elif message.token == UNASKED:
-            self._heard[node] = time.monotonic(), [Waiting(*astuple(w)) for w in message.waits]
+            self._heard[node] = time.monotonic(), [wait.waiting() for wait in message.waits]
         elif reply := self._pending.pop((node, message.token), None):
             reply.set_result(message)
 
@@ -141,7 +148,9 @@ class Inquiry:
         self._reply(node, request.token, await self.on_shutdown(node, request))
 
     def _reply(self, node: NodeId, token: int, waits: tuple[Waiting, ...]) -> None:
-        self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in _limited(waits))))
+        # The codec takes no subclass of str, such as a `Cause`.
+        plain = (wait._replace(cause=str(wait.cause)) for wait in _limited(waits))
+        self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in plain)))
 
 
 def _token() -> int:

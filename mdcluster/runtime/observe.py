@@ -32,7 +32,7 @@ CLOSE_S = 1.0
 observed = Signal("something happened on this node")
 
 _LOG = logging.getLogger("mdcluster")
-_QUIET = frozenset({"sync_moved", "committed"})
+_QUIET = frozenset({"sync_moved", "committed", "health_changed"})
 """Kinds that come often: logged at level debug."""
 _LOUD = frozenset(
     {

@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from mdcluster.control.arrays import Waiting
 from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
 from mdcluster.md.driver import DriverError, MdDriver
@@ -55,9 +56,12 @@ class Shutdown:
         if found:
             cause = "; ".join(f"{wait.subject}: {wait.reason}" for wait in found[:8])
             raise RequestError(Reason(Code.PREPARE_FAILED, f"cannot shut down: {cause}"))
+        _refuse_silent_runners(view := self._view())
         names = sorted(views.names_of(view)[node] for node in views.alive(view))
         nodes = tuple(NodePlan(name, ("stops its arrays, then its daemon",)) for name in names)
-        return PlanData(view.name, (ChangePlan("Shutdown", nodes),))
+        absent = [x.name for x in view.cluster.voters if x.node not in views.alive(view)]
+        risks = tuple(f"{name} runs no array, and cannot be reached" for name in absent)
+        return PlanData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
 
     async def stop_peers(self) -> None:
         """This node has to follow at once: without a quorum its watchdog is not fed."""
@@ -72,3 +76,18 @@ class Shutdown:
         answers = await self._inquiry.ask_shutdown(view.up, confirmed, deadline_s)
         silent = {node: [Waiting(names[node], "it does not answer")] for node in view.up}
         return [wait for waits in (silent | answers).values() for wait in waits]
+
+
+def _refuse_silent_runners(view: NodeView) -> None:
+    names = views.names_of(view)
+    lives = (life for state in views.states_of(view) for life in state.running)
+    if silent := sorted(
+        {names.get(x.node, x.node) for x in lives if x.node not in views.alive(view)}
+    ):
+        cause = f"cannot shut down: {', '.join(silent)} may have arrays open, and does not answer"
+        hint = Hint(
+            "wait until it answers or is fenced, or stop each daemon by itself; only if its host "
+            "is powered off: ",
+            mdcadm("--fence-ack", silent[0], risky=True),
+        )
+        raise RequestError(Reason(Code.PREPARE_FAILED, cause, hint))

@@ -205,7 +205,7 @@ REFUSED = [
     ("taken --fail {i0} --remove {i0} --add {images}/none", 1, ("{images}/none", "No such file")),
     ("taken --fail {i0} {i1}", 1, ("cannot set {i1} faulty", "last copy in sync")),
     # what would lose data
-    ("taken --remove {i0}", 1, ("hot remove failed", "--fail it first")),
+    ("taken --remove {i0}", 1, ("hot remove failed", "run mdcadm taken --fail")),
     ("--transfer nobody", 1, ("nobody",)),
 ]
 

@@ -29,6 +29,8 @@ CASES = {}
 ELSEWHERE = {
     "fork": "cluster/test_fork.py::test_a_fork_is_named_left_alone",
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
+    "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
+    "slow": "cluster/test_evidence.py::test_a_slow_path_is_told_from_a_slow_disk",
     # The kernel driver alone has these.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
@@ -417,7 +419,7 @@ def only_an_outdated_member_is_left(admin):
     admin.legs[0].unlink()
     cluster.start_all()
     admin.until_all_show("blocked")
-    advice = "--stop and --forget the array, then --adopt --force"
+    advice = "mdcadm --stop r, then mdcadm --forget r, then mdcadm --adopt --force DEVICE"
     cluster.until(lambda: advice in admin("b", "--why"), "the cure is named")
     admin("b", "--stop", "r")
     admin("b", "--forget", "r")

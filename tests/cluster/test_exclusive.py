@@ -140,7 +140,7 @@ def test_a_sync_without_an_owner_gives_way(tmp_path, verb):
         words = {"--stop": ["--scan"], "--release": ["r"], "-CR": ["r", "-l1", "-n2", *legs]}
         done(mdcadm(cluster, "a", verb, *words.get(verb, legs)))
         if verb == "--stop":
-            assert "--activate it first" in refusal(cluster, "a", "--action=check", "r")
+            assert "mdcadm --activate r first" in refusal(cluster, "a", "--action=check", "r")
         else:
             left = json.loads(mdcadm(cluster, "a", "--detail", "--scan", "--json").stdout)["arrays"]
             assert [array["exclusive"] for array in left] == [False] * (verb == "-CR")
@@ -158,6 +158,6 @@ def test_without_an_owner_a_missing_member_is_named_and_a_stop_lasts(tmp_path):
         assert [m.state for m in cluster.detail("r").members] == ["in_sync"] * 2
         away.rename(legs[1])
         done(mdcadm(cluster, "a", "--stop", "--all-nodes", "r"))
-        assert "--activate it first" in refusal(cluster, "a", "--action=check", "r")
+        assert "mdcadm --activate r first" in refusal(cluster, "a", "--action=check", "r")
         for verb in ("--activate", "--deactivate", "--action=check"):
             done(mdcadm(cluster, "a", verb, "r"))

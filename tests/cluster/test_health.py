@@ -1,8 +1,6 @@
 """Every report shows the same health."""
 
 import json
-import re
-import shlex
 import shutil
 import socket
 
@@ -55,13 +53,12 @@ class Admin:
         return why["waiting"] + why["problems"]
 
     def cure(self, node, cause=""):
-        """Run the first command that --why prints, for this cause or for any."""
-        why = self(node, "--why")
-        if cause:
-            why = "\n".join(wait["ends"] for wait in self.waits(node) if wait["cause"] == cause)
-        found = re.search(r"mdcadm ([^,;\n]+)", why)
-        assert found, why
-        self(node, *shlex.split(found[1]))
+        """Run the first cure that --why prints, for this cause or for any."""
+        waits = [wait for wait in self.waits(node) if cause in ("", wait["cause"])]
+        cures = [cure for wait in waits for cure in wait["cures"]]
+        assert cures, waits
+        for command in cures[0]["commands"]:
+            self(cures[0]["node"] or node, *command[1:])
 
     def verify(self, *nodes):
         self.cluster.until_running("r", nodes)

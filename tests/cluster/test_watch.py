@@ -47,7 +47,7 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
             writer.kill()
             new = cluster.writer(not_=writer.name)
             terminal.until(lambda text: f"writer {new.name}, term" in text)
-            terminal.until(lambda text: "Nodes: 2 of 3 alive" in text and "silent" in text)
+            terminal.until(lambda text: "Nodes: 2 of 3 alive" in text and " fenced  " in text)
             terminal.press(b"q")
             assert terminal.end() == 0
             assert terminal.attributes() == terminal.mode

@@ -67,7 +67,7 @@ tests:
   - interval: 1m
     input_series:
       - series: mdcluster_array_health{job="mdcluster",node="a",array="data"}
-        values: 1+0x10 2+0x10
+        values: 0+0x10 2+0x10
     promql_expr_test:
       - {expr: ALERTS, eval_time: 10m, exp_samples: []}
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -82,6 +82,46 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MdclusterArrayDegraded"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: mdcluster_array_problem{job="mdcluster",node="a",array="data",cause="unreadable"}
+        values: _x11 1+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterDataUnreadable"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: mdcluster_array_health{job="mdcluster",node="a",array="data"}
+        values: 0+0x10 1+0x10
+      - series: mdcluster_health{job="mdcluster",node="a"}
+        values: 0+0x10 1+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterArrayUnhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: mdcluster_array_health{job="mdcluster",node="a",array="data"}
+        values: 0+0x21
+      - series: mdcluster_health{job="mdcluster",node="a"}
+        values: 0+0x10 1+0x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterUnhealthy"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - series: mdcluster_waiting_seconds{job="mdcluster",node="a",cause="slow"}
+        values: _x11 1+60x10
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 10m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MdclusterMemberSlow"}', value: 1}]
   - interval: 1m
     input_series:
       - series: mdcluster_link_up{job="mdcluster",peer="b",link="0"}

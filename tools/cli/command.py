@@ -74,6 +74,7 @@ class Command:
         self.steps = steps
         self.given = given
         self.verbosity = verbosity
+        self.may_mean_fence = False  # --fence-ack was shortened to --fence, which reads as an order
 
     def has(self, name: str) -> bool:
         return name in self.given
@@ -92,7 +93,9 @@ class Command:
 
     def only(self, steps: Sequence[Step]) -> "Command":
         """The same of these steps alone."""
-        return Command(self.mode, tuple(steps), self.given, self.verbosity)
+        part = Command(self.mode, tuple(steps), self.given, self.verbosity)
+        part.may_mean_fence = self.may_mean_fence
+        return part
 
     def words(self) -> list[str]:
         """A command line of misc mode that says the same, of one action."""

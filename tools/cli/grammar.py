@@ -95,6 +95,7 @@ class _Parser:
         self.verbosity = 0
         self.unused = ""  # an action that has met no device yet
         self.write_mostly: bool | None = None
+        self.may_mean_fence = False
 
     def run(self) -> None:
         while self.words and not any(plea in self.given for plea in _PLEAS):
@@ -119,6 +120,7 @@ class _Parser:
         elif equals and not option.value:
             raise UsageError(f"--{option.name} takes no value, but '{value}' is given")
         self._option(option, value, f"--{option.name}")
+        self.may_mean_fence |= option.name == "fence-ack" and "fence-".startswith(name)
 
     def _short(self, word: str) -> None:
         """A word of glued letters; the first that takes a value takes the rest."""
@@ -252,6 +254,7 @@ class _Parser:
         elif self.mode in (Mode.MANAGE, Mode.GROW, Mode.MISC):
             self._finish_action()
         command = Command(self.mode, tuple(self.steps), self.given, self.verbosity)
+        command.may_mean_fence = self.may_mean_fence
         scan = self.mode is Mode.ASSEMBLE and command.has("scan")
         if self.mode in _ONE_ARRAY and not scan:
             if not self.steps:

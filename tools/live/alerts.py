@@ -26,19 +26,25 @@ NO_WRITER_MS: Final = 30_000
 WAITING_MS: Final = 60_000
 DAEMON_LOST_MS: Final = 10_000
 BLOCKED_MS: Final = 30_000
+UNHEALTHY_MS: Final = 15_000
 HELD_MAX: Final = 256
 
 MAILED: Final = (
     *("Fail", "FailSpare", "DegradedArray", "SparesMissing", "TestMessage"),
     *("NodeLost", "NoWriter", "Waiting", "DaemonLost", "Forked", "Blocked"),
+    *("Unhealthy", "SlowMember"),
 )
 _CRITICAL: Final = (
     *("Fail", "FailSpare", "DegradedArray", "DeviceDisappeared"),
-    *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked"),
+    *("NodeLost", "NoWriter", "DaemonLost", "Forked", "Blocked", "Unhealthy"),
 )
-_WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged")
+_WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
 _AS_WANTED: Final = ("paused", "readonly")
 """Causes of waits that an administrator has asked for."""
+_HAVE_OWN_EVENT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
+"""Causes for which NodeLost, NoWriter, Forked or SlowMember is raised."""
+_NO_FAILOVER: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
+"""If only these block an array, no failover explains it, and an application has seen it."""
 _SPARE: Final = (MemberWord.SPARE, MemberWord.RECOVERING)
 
 
@@ -104,6 +110,14 @@ class Tracker:
         self._lost_told = False
         self._blocked_ms: dict[str, int] = {}
         self._blocked_told: set[str] = set()
+        self._problem_ms: dict[tuple[str, str], int] = {}  # by device and cause
+        self._problems_told: set[tuple[str, str]] = set()
+
+    @property
+    def is_timing(self) -> bool:
+        """Whether an alert becomes due unless a problem ends first."""
+        untold = self._problem_ms.keys() - self._problems_told
+        return bool(untold or self._blocked_ms.keys() - self._blocked_told)
 
     def see(self, look: Look, now_ms: int) -> list[Alert]:
         """What is new since the last look."""
@@ -120,6 +134,8 @@ class Tracker:
                 alerts += self._array(old.get(array.uuid), array)
         alerts += _forks(before, look, new)
         alerts += self._blocked(new, look.status.node, now_ms, first=before is None)
+        alerts += self._unhealthy(look, new, now_ms, first=before is None)
+        alerts += _slow_members(before, look, new)
         gone = set(old) - {array.uuid for array in look.arrays}
         for array in (old[uuid] for uuid in sorted(gone)):
             if self._wanted.has(array) and _runs(array):
@@ -150,7 +166,7 @@ class Tracker:
     def _cluster(self, look: Look, now_ms: int) -> Iterator[Alert]:
         status, name = look.status, look.status.name
         yield from self._writer(status, now_ms)
-        waiting = (w for w in status.waiting if w.cause not in (*_AS_WANTED, "fork"))
+        waiting = (w for w in status.waiting if w.cause not in (*_AS_WANTED, "fork", "slow"))
         long = {w.key: w for w in waiting if w.since_ms >= WAITING_MS}
         arrays = {array.name for array in look.arrays}
         for key, wait in long.items():
@@ -196,6 +212,7 @@ class Tracker:
         for array in arrays:
             device = device_of(array.name)
             lasts = first or now_ms - self._blocked_ms.get(array.uuid, now_ms) >= BLOCKED_MS
+            lasts = lasts or _NO_FAILOVER.issuperset(array.causes or ("",))
             if array.uuid in blocked and lasts and array.uuid not in self._blocked_told:
                 self._blocked_told.add(array.uuid)
                 text = f"on {node}: {', '.join(array.causes)}; see mdcadm --why"
@@ -203,6 +220,31 @@ class Tracker:
             elif array.uuid not in blocked and array.uuid in self._blocked_told:
                 self._blocked_told.discard(array.uuid)
                 yield Alert("Unblocked", device, extra=f"on {node}", local=True)
+
+    def _unhealthy(
+        self, look: Look, arrays: list[MdstatArray], now_ms: int, *, first: bool
+    ) -> Iterator[Alert]:
+        """Every problem that no other event reports, and the return to health after it."""
+        status, problems = look.status, dict[tuple[str, str], str]()
+        reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
+        for array in arrays:
+            for cause in _without_event(array):
+                problems[device_of(array.name), cause] = reasons.get((array.name, cause), cause)
+        names = {array.name for array in look.arrays}
+        for wait in status.problems if self._wanted.scan and status.writer else ():
+            if wait.subject not in names and wait.cause not in _HAVE_OWN_EVENT:
+                problems[status.name, wait.cause] = f"{wait.subject}: {wait.reason}"
+        self._problem_ms = {key: self._problem_ms.get(key, now_ms) for key in problems}
+        for key in sorted(problems.keys() - self._problems_told):
+            if first or now_ms - self._problem_ms[key] >= UNHEALTHY_MS:
+                self._problems_told.add(key)
+                yield Alert("Unhealthy", key[0], extra=f"{problems[key]}; see mdcadm --why")
+        ratings = {device_of(array.name): array.health for array in arrays}
+        ratings[status.name] = status.health or Health.HEALTHY
+        for device in sorted({device for device, _ in self._problems_told}):
+            if ratings.get(device, Health.HEALTHY) is Health.HEALTHY:
+                self._problems_told = {key for key in self._problems_told if key[0] != device}
+                yield from [Alert("Healthy", device)] * (device in ratings)
 
     def _first(self, array: MdstatArray) -> Iterator[Alert]:
         device = device_of(array.name)
@@ -254,6 +296,24 @@ class Tracker:
             yield Alert("RebuildStarted", device)
         elif now is not None and was is not None and now // step > was // step:
             yield Alert(f"Rebuild{now:02d}", device)
+
+
+def _without_event(array: MdstatArray) -> list[str]:
+    """The causes of a degraded rating that neither mdadm's events nor our others report."""
+    out = (member for member in array.members if member.state is not MemberWord.IN_SYNC)
+    in_sync = {member.role for member in array.members if member.state is MemberWord.IN_SYNC}
+    lacks_member = len(in_sync) + sum(bool(member.snapshot) for member in out) < array.raid_disks
+    reported = _HAVE_OWN_EVENT | {"degraded"} if lacks_member else _HAVE_OWN_EVENT
+    causes = array.causes if array.health is Health.DEGRADED else ()
+    return [cause for cause in causes if cause not in reported]
+
+
+def _slow_members(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:
+    told = {wait.key for wait in before.status.waiting} if before is not None else set()
+    names = {array.name for array in arrays}
+    for wait in look.status.waiting:
+        if wait.cause == "slow" and wait.subject in names and wait.key not in told:
+            yield Alert("SlowMember", device_of(wait.subject), extra=wait.reason)
 
 
 def _forks(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:

@@ -34,6 +34,7 @@ PAUSE_S: Final = 1.0
 INCREMENT_PERCENT: Final = 20
 _KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
+    "health_changed",
     *("sync_finished", "sync_moved", "sync_started", "writer_changed", "writer_lost"),
 )
 
@@ -101,6 +102,7 @@ class _Monitor:
         while True:
             self._step()
             quiet = self._look is not None and self._look.status.writer and not self._outbox
+            quiet = quiet and not self._tracker.is_timing
             lines, _ = stream.step(self._delay_s if quiet else SOON_S)
             time.sleep(PAUSE_S)  # what happens together is seen together
             while lines:

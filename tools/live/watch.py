@@ -40,7 +40,7 @@ one twice as long, up to IDLE_S."""
 IDLE_S: Final = 5.0
 SILENCE_S: Final = 2.0
 EVENTS_MAX: Final = 64
-_QUIET: Final = frozenset({"sync_moved", "committed", BEGUN})
+_QUIET: Final = frozenset({"sync_moved", "committed", "health_changed", BEGUN})
 """Kinds that tell no more than the arrays do."""
 
 
@@ -152,15 +152,21 @@ class _Watch:
         try:
             self._status = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
             self._arrays = self._client.ask(Verb.MDSTAT, NoArgs(), MdstatData).arrays
-            briefs = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+            self._running = self._serving()
             self._read_counters()
         except ControlError as error:
             self._client.close()
             self._pause_s = min(2 * self._pause_s, IDLE_S) if self._problem else BUSY_S
             self._problem = str(error)
             return
-        self._running = {brief.name: brief.running for brief in briefs}
         self._problem = ""
+
+    def _serving(self) -> dict[str, int]:
+        counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
+        if len(counts) < len(self._arrays):  # an older daemon counts silent nodes too
+            briefs = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
+            return {brief.name: brief.running for brief in briefs} | counts
+        return counts
 
     def _read_counters(self) -> None:
         now = MemberIoData()
@@ -207,6 +213,7 @@ def told(scene: Scene) -> object:
             lease_ms_left=None,
             refused=(),
             waiting=tuple(_undated(wait) for wait in lasting(status.waiting)),
+            problems=tuple(map(_undated, status.problems)),
             nodes=tuple(
                 node._replace(links=tuple(link._replace(rtt_us=None) for link in node.links))
                 for node in status.nodes

@@ -17,6 +17,7 @@ from rich.text import Text
 
 from mdcluster.control.arrays import (
     ArrayWord,
+    Health,
     MdstatArray,
     MemberInfo,
     MemberWord,
@@ -176,7 +177,7 @@ def _quorum(status: ClusterStatus) -> Text:
 def _sections(scene: Scene) -> Iterator[Section]:
     status = scene.status
     if status is not None:
-        nodes = sorted(status.nodes, key=node_state, reverse=True)  # suspect, silent, alive
+        nodes = sorted(status.nodes, key=node_state, reverse=True)  # alive last
         alive = sum(node.alive for node in nodes)
         title = f"Nodes: {alive} of {len(nodes)} alive"
         yield Section(Text(title, "bold"), [[_node(n, status.node_uuid)] for n in nodes], 2)
@@ -185,10 +186,13 @@ def _sections(scene: Scene) -> Iterator[Section]:
     yield Section(Text(title, "bold"), [list(_array(one, scene)) for one in arrays], 4)
     if status is not None:
         blocks = [list(_wait(wait)) for wait in lasting(status.waiting)]
+        told = {wait.key for wait in status.waiting}
+        problems = [list(_wait(wait)) for wait in status.problems if wait.key not in told]
+        yield Section(Text(f"Problems: {len(problems)}", "bold"), problems, 2)
         yield Section(Text(f"Waiting: {len(blocks)}", "bold"), blocks, 2)
     yield Section(Text("Member latency by node", "bold"), _latencies(scene), 2)
-    told = [[Text(f"  {event_text(line)}")] for line in scene.events]
-    yield Section(Text("Events, newest first", "bold"), told, 1)
+    events = [[Text(f"  {event_text(line)}")] for line in scene.events]
+    yield Section(Text("Events, newest first", "bold"), events, 1)
 
 
 def _latencies(scene: Scene) -> list[Block]:
@@ -214,9 +218,9 @@ def lasting(waiting: Sequence[Waiting]) -> list[Waiting]:
 
 
 def _wait(wait: Waiting) -> Iterator[Text]:
-    what, more = why_lines([wait._replace(since_ms=_coarse(wait.since_ms))])
+    what, *more = why_lines([wait._replace(since_ms=_coarse(wait.since_ms))])
     yield Text(f"  {what}", "yellow")
-    yield Text(f"  {more}")
+    yield from (Text(f"  {line}") for line in more)
 
 
 def _coarse(since_ms: int) -> int:
@@ -242,6 +246,8 @@ def _rank(array: MdstatArray) -> tuple[int, str]:
     """What is in trouble stands first."""
     running = array.state is not ArrayWord.INACTIVE
     good = in_sync(array) == array.raid_disks and array.sync is None
+    if array.health is not Health.HEALTHY:
+        return (-2 if array.health is Health.BLOCKED else -1, array.name)
     return (2 if not running else 1 if good else 0, array.name)
 
 
@@ -266,8 +272,12 @@ def _array(array: MdstatArray, scene: Scene) -> Iterator[Text]:
     elif array.name in scene.running:
         count = scene.running[array.name]
         line.append(f"  on {count} node{'s' * (count != 1)}")
-    if missing:
-        line.append("  degraded" if good else "  FAILED", "yellow" if good else "red")
+    if missing and not good:
+        line.append("  FAILED", "red")
+    elif array.health is Health.BLOCKED:
+        line.append("  blocked", "red")
+    elif missing or array.health is Health.DEGRADED:
+        line.append("  degraded", "yellow")
     if array.readonly:
         line.append("  read-only")
     if array.mismatched_sectors:

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from mdcluster.config.checks import cluster_findings
+from mdcluster.config.clusterips import NodeLine
 from mdcluster.config.settings import Settings
 from mdcluster.control.provision import Disk, SetupError
 from mdcluster.tools.setup.request import Table
@@ -102,6 +104,13 @@ def check_agent(settings: Settings, voters: Sequence[str]) -> None:
     counts = Counter(options.values())
     if same := [name for name in voters if counts[options[name]] > 1]:
         raise SetupError(f"{' and '.join(same)} have the same fence options; correct them")
+
+
+def check_cluster(settings: Settings, nodes: Sequence[NodeLine]) -> None:
+    """Set-up refuses what the doctor would report."""
+    check_agent(settings, [node.name for node in nodes if not node.spectator])
+    if found := cluster_findings(settings, nodes):
+        raise SetupError(found[0].text)
 
 
 def risks(settings: Settings, voters: int, virtual: Mapping[str, bool]) -> Iterator[str]:

@@ -42,7 +42,7 @@ def plan(sessions: Sessions, specs: Sequence[HostSpec], requested: Table, *, for
         text = files.with_settings(text, choices.pick_fencing(files.checked(text), disks))
     settings = files.checked(text)
     voters = [line.name for line in lines if not line.spectator]
-    choices.check_agent(settings, voters)
+    choices.check_cluster(settings, lines)
     for host in hosts:
         _check_settings(host, text, force=force)
 

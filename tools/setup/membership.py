@@ -37,7 +37,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> Plan:
     text = texts[local]
     settings = files.checked(text)
     voters = [node.name for node in (*others.values(), line) if not node.spectator]
-    choices.check_agent(settings, voters)
+    choices.check_cluster(settings, [*others.values(), line])
     _check_newcomer(new, others, text, force=force)
 
     def write_new() -> None:

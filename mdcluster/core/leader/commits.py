@@ -28,6 +28,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from mdcluster.core import legacy
+from mdcluster.core.cures import cures_of
 from mdcluster.core.effects import WriteSuperblocks
 from mdcluster.core.election import Election
 from mdcluster.core.env import Env
@@ -253,14 +254,14 @@ class Commits:
 
     def answer(self, ask: Ask, state: str, text: str) -> None:
         if ask.origin is not None:
-            code = ""
+            code, cures = "", cures_of(text)
             if state == "refused":
                 self._refused[ask.proposal] = text
                 if len(self._refused) > REFUSED_MAX:
                     del self._refused[next(iter(self._refused))]
                 reason = reason_of(text, Code.CONFLICT)
                 text, code = legacy.text_for_peer(reason), reason.code
-            reply = ProposeReply(self._ledger.term, ask.proposal, state, str(text), code)
+            reply = ProposeReply(self._ledger.term, ask.proposal, state, str(text), code, cures)
             self._env.send(ask.origin, reply)
         elif state == "refused":
             self._env.notify("refused", change=type(ask.change).__name__, why=text)

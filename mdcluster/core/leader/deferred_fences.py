@@ -14,6 +14,7 @@ docs/adr/0027-site-loss.md has the argument.
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.events import Fenced, FenceWaits
 from mdcluster.core.leader.tracks import Track
 from mdcluster.core.model import ZERO, ArrayState, DeferFence, DeviceId, Life, SettleFence
@@ -167,6 +168,10 @@ class DeferredFences:
                 if devices := sorted(deferred_for(state, life)):
                     name = self._node.env.name_of(life.node)
                     text = f"{', '.join(devices)} cannot return while {name} may write to it: {why}"
-                    ends = f"the member is reachable, {name} has rebooted, or you run --fence-ack"
+                    ends = Hint(
+                        f"the member is reachable, or {name} has rebooted; only if its host is "
+                        "powered off: ",
+                        mdcadm("--fence-ack", name, risky=True),
+                    )
                     waits.append(Wait(state.uuid, Cause.FENCING, text, (name, *devices), ends))
         return waits

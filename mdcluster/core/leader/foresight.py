@@ -8,6 +8,7 @@ that one node does not see, an array in use elsewhere) the plan names as what ha
 
 from collections.abc import Callable
 
+from mdcluster.core.cures import cures_of
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commits import Commits, key_of
 from mdcluster.core.leader.evaluation import state_of
@@ -61,7 +62,8 @@ class Foresight:
         def advise(found: Plan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
             code = reason_of(refusal, Code.CONFLICT).code if refusal else ""
-            self._env.send(sender.node, Advice(msg.term, msg.proposal, str(refusal), plan, code))
+            advice = Advice(msg.term, msg.proposal, str(refusal), plan, code, cures_of(refusal))
+            self._env.send(sender.node, advice)
 
         asks = [Ask(msg.proposal, change, msg.force, None) for change in msg.changes]
         first = asks[0].change if asks else None

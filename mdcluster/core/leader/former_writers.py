@@ -81,7 +81,7 @@ class FormerWriters:
         names = " and ".join(sorted({self._env.name_of(life.node) for life in lives}))
         return (
             f"the former writer {names} may still write to the disks; waiting until it answers or "
-            "is fenced (only if its host is powered off: mdcadm --fence-ack)"
+            "is fenced (only if its host is powered off: mdcadm --fence-ack NODE)"
         )
 
     @property

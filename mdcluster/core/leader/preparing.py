@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.env import Env
 from mdcluster.core.leader.commits import Commits
 from mdcluster.core.leader.evaluation import state_of
@@ -58,7 +59,7 @@ from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import displaced
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.rules.old_copies import Accepted
-from mdcluster.core.rules.re_add import SITES_LEVEL
+from mdcluster.core.rules.re_add import SITES_LEVEL, needs_add
 from mdcluster.core.rules.unowned import starts_for_check
 
 Missing = dict[DeviceId, str]
@@ -275,11 +276,12 @@ class Preparing:
         for reply in round_.replies.values():
             for device, stamp in reply.found:
                 if device == member.device and stamp < member.left_at:
-                    return (
+                    cause = (
                         f"{change.path or device} is an old copy of the member: it has events "
                         f"{stamp.events}, but the member had events {member.left_at.events} when "
-                        "it failed; --remove and --add it for a full recovery"
+                        "it failed"
                     )
+                    return Hint(needs_add(track.committed.state, device, cause))
         return ""
 
     def _erase(self, track: Track, ask: Ask, change: EraseDevice) -> None:
@@ -397,10 +399,11 @@ class Preparing:
             if force:
                 failures += self._left_out(state, round_, failures)
             return Opened(tuple(sorted(runners)), failures)
-        hint = f"to start it without them, use {'--assemble --local ' * state.exclusive}--run"
+        cure = mdcadm("--assemble", *["--local"] * state.exclusive, "--run", state.name)
+        hint: str = Hint("to start it without them, run ", cure)
         if found and not failures:
             hint = "no node can start it without them"
-        return f"{state.name}: {text}; {hint}"
+        return Hint(f"{state.name}: {text}; ", hint)
 
     def _left_out(
         self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from mdcluster.core import legacy
+from mdcluster.core.cures import from_wire
 from mdcluster.core.effects import Answer
 from mdcluster.core.env import Env
 from mdcluster.core.messages import Advice, Consult, Propose, ProposeReply
@@ -153,7 +154,7 @@ class Asks:
         if msg.state == "waiting":
             self._tell(msg.proposal, msg.text)
         elif msg.state == "refused":
-            why = legacy.received(msg.code, msg.text)
+            why = legacy.received(msg.code, msg.text, from_wire(msg.cures))
             if _may_resurface(self.pending[msg.proposal], msg.term):
                 cause = f"the writer changed during the request, and the new one says: {why}"
                 why = Reason(Code.OUTCOME_UNKNOWN, cause, "the array may still appear later")
@@ -164,7 +165,8 @@ class Asks:
     def on_advice(self, msg: Advice) -> None:
         if msg.proposal in self.pending:
             state = "refused" if msg.plan is None else "done"
-            text = legacy.received(msg.code, msg.refusal) if msg.plan is None else ""
+            cures = from_wire(msg.cures)
+            text = legacy.received(msg.code, msg.refusal, cures) if msg.plan is None else ""
             self._finish(msg.proposal, state, text, msg.plan)
 
     def _tell(self, proposal: str, text: str) -> None:

@@ -32,6 +32,7 @@ Rules of this file:
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
 from mdcluster.core.effects import LeaveArray, Stopped
 from mdcluster.core.env import Env
 from mdcluster.core.events import (
@@ -356,9 +357,12 @@ class Departures:
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
                     text = f"may return wrong data, and has no intact copy: {why}"
-                    ends = (
-                        "you --stop the array, and either accept this member with --assemble "
-                        "--force, or --forget the array and --adopt --force an older copy"
+                    stop, name = mdcadm("--stop", state.name, risky=True), state.name
+                    ends = Hint(
+                        "you accept this member: ",
+                        stop.then("--assemble", "--force", name, DEVICE),
+                        "; or you go back to an older copy: ",
+                        stop.then("--forget", name).then("--adopt", "--force", DEVICE),
                     )
                     yield Wait(array, Cause.MEMBER, text, (device,), ends)
 
@@ -377,7 +381,9 @@ class Departures:
         if array not in self._unlisted:
             ends = "the cluster has committed the local stop"
             return Wait(array, Cause.LEAVING, f"stopped on this node: {why}", me, ends)
-        ends = f"you run mdcadm --assemble on {self._env.name}, or its daemon restarts"
+        state = self._replica.newest(array)
+        start = to_start(state.name, exclusive=state.exclusive) if state else ("--assemble", array)
+        ends = Hint("you run ", mdcadm(*start, node=self._env.name), ", or its daemon restarts")
         return Wait(array, Cause.LEFT, f"this node left the array: {why}", me, ends)
 
     # --- the orderly stop -------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.ledger import votes_of
 from mdcluster.core.model import NodeId
 from mdcluster.core.quorum.waiver import sole_peer
@@ -27,7 +28,8 @@ def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
         return None
     if peer := sole_peer(cluster, node.me.node):
         name = next(voter.name for voter in cluster.voters if voter.node == peer)
-        ends = f"; if {name} is powered off: mdcadm --continue-without {name}"
+        cure = mdcadm("--continue-without", name, node=node.env.name, risky=True)
+        ends: str = Hint(f"; if {name} is powered off: ", cure)
         return Shortfall(hosts, "; two nodes without a witness need each other", ends)
     if witness is None or not witness.votes:
         return Shortfall(hosts)

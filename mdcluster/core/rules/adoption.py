@@ -22,6 +22,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, redundant
+from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.loss import warning
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
@@ -83,11 +84,10 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
     going = state.sync is not None and state.sync.kind not in LOOKING
     if due is not None or going:
         kind = state.sync.kind if state.sync is not None and going else due
-        option = "--activate" if state.exclusive else "--assemble"
         return Reason(
             Code.BUSY,
-            f"{refused}: its members may differ until the pending sync ({kind}) finishes; run "
-            f"mdcadm {option} {state.name} if it is stopped, then mdcadm --wait {state.name}",
+            f"{refused}: its members may differ until the pending sync ({kind}) finishes",
+            until_synced(state),
         )
     doubts = {}  # --force overrules them all, so the refusal names them all
     if state.degraded:

@@ -25,6 +25,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first, to_start
 from mdcluster.core.features import LEVEL
 from mdcluster.core.model import (
     MEMBERS_MAX,
@@ -240,7 +241,7 @@ def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -
 
 def _restore(state: ArrayState, change: RestoreSuperblocks, context: _Context) -> ArrayState | str:
     if state.running:
-        return Reason(Code.CONFLICT, f"{state.name} is running; --stop it first")
+        return Reason(Code.CONFLICT, f"{state.name} is running", run_first("--stop", state.name))
     for named in change.members:
         if state.member(named.device) not in state.writable:
             return _no_such(state, named.device, "restore the superblock of")
@@ -261,16 +262,18 @@ def _still_refusal(state: ArrayState, change: ArrayChange) -> str:
     if not (state.still and Policy.NEEDS_SYNC in policy_of(change)):
         return ""
     if state.readonly:
-        return f"{state.name} is read-only; run --readwrite first"
-    return f"{state.name} is paused; run --resume first"
+        return Hint(f"{state.name} is read-only; ", run_first("--readwrite", state.name))
+    return Hint(f"{state.name} is paused; ", run_first("--resume", state.name))
 
 
 def _set_readonly(state: ArrayState, change: SetReadonly, context: _Context) -> ArrayState | str:
     if change.on == state.readonly:
         return state
     if not state.active or state.sync_only:
-        how = "--activate first" if state.exclusive else "--assemble --readonly"
-        return f"{state.name} is stopped; start it with {how}"
+        start = to_start(state.name, exclusive=state.exclusive)
+        if change.on and not state.exclusive:
+            return Hint(f"{state.name} is stopped; start it with ", mdcadm(*start, "--readonly"))
+        return Hint(f"{state.name} is stopped; ", run_first(*start))
     if change.on and state.former_sectors is not None:
         return Reason(
             Code.BUSY, f"{state.name}: a resize has not reached every node yet; try again"
@@ -444,6 +447,15 @@ LAST_IS_LOST = (
 )
 
 
+def if_last_copy_is_lost(name: str) -> Hint:
+    cure = mdcadm("--stop", name, risky=True).then("--forget", name)
+    return Hint(
+        "if the disk is permanently lost, go back to an older copy, which lacks all writes since "
+        "it failed: ",
+        cure.then("--adopt", "--force", DEVICE),
+    )
+
+
 def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayState | str:
     member = state.member(change.device)
     if member is None:
@@ -459,7 +471,13 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
         return Reason(
             Code.LAST_COPY,
             f"{state.name}: cannot set {change.device} faulty: it has the last copy in sync "
-            f"of some data; --add another member and let it recover first; {LAST_IS_LOST}",
+            "of some data",
+            Hint(
+                "let another member recover first: ",
+                mdcadm(state.name, "--add", DEVICE).then("--wait", state.name),
+                "; ",
+                if_last_copy_is_lost(state.name),
+            ),
         )
     failed = replace(
         re_add.at_failure(state, member, change, context.level),
@@ -509,9 +527,10 @@ def _remove(state: ArrayState, change: RemoveMember, context: _Context) -> Array
         return _no_such(state, change.device, "remove")
     if member.state not in (MemberState.FAULTY, MemberState.SPARE):
         if state.active or state.running:
-            return (
+            return Hint(
                 f"{state.name}: hot remove failed for {change.device}: Device or resource busy "
-                f"(it is {member.state.words}; --fail it first)"
+                f"(it is {member.state.words}); ",
+                run_first(state.name, "--fail", change.device),
             )
         failed = _fail(state, FailMember(state.uuid, change.device, "removed"), context)
         if isinstance(failed, str):

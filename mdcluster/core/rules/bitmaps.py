@@ -12,6 +12,7 @@ from dataclasses import replace
 from mdcluster.core.model import ArrayState, BitmapMode, SetBitmap
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, pages_needed
+from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.statecheck import bitmap_problem
 
 CHUNK_MAX_SECTORS = 1 << 22
@@ -28,8 +29,7 @@ def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
         return state
     if kind := state.sync.kind if state.sync else needs_sync(state):
         cause = f"cannot change the bitmap of {state.name} while a sync ({kind}) is unfinished"
-        first = "" if state.running else "assemble it and "
-        return Reason(Code.BUSY, cause, f"{first}run mdcadm --wait {state.name} first")
+        return Reason(Code.BUSY, cause, until_synced(state))
     return replace(state, bitmap=BitmapMode.PENDING if change.on else BitmapMode.NONE)
 
 

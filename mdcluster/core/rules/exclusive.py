@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeGuard
 
+from mdcluster.core.cures import Hint, mdcadm, run_first
 from mdcluster.core.model import (
     ArrayState,
     Change,
@@ -29,7 +30,7 @@ def is_activation(change: Change, state: object) -> TypeGuard[StartArray]:
 
 
 def not_exclusive(name: str) -> Reason:
-    hint = f"run mdcadm --exclusive {name} first, or use --assemble and --stop"
+    hint = Hint(run_first("--exclusive", name), ", or use --assemble and --stop")
     return Reason(Code.CONFLICT, f"{name} is not an exclusive array", hint)
 
 
@@ -41,13 +42,13 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
         wanted = isinstance(change, StartArray) and change.exclusive
         return not_exclusive(state.name) if wanted else ""
     if isinstance(change, JoinRunner) or change.node is None:
-        hint = f"run mdcadm --activate {state.name} on the node that is to use it"
+        hint = Hint("run ", mdcadm("--activate", state.name), " on the node that is to use it")
         return Reason(Code.CONFLICT, f"{state.name} is exclusive", hint)
     owners = [life.node for life in state.running if life.node != change.node]
     if len(owners) < (OWNERS_MAX if change.migrate else 1):
         return ""
     names = " and ".join(sorted(map(name_of, owners)))
-    hint = f"run mdcadm --deactivate {state.name} there first"
+    hint = run_first("--deactivate", state.name, node=name_of(owners[-1]))
     return Reason(Code.CONFLICT, f"{state.name} is exclusive and active on {names}", hint)
 
 

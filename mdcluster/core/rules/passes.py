@@ -15,6 +15,7 @@ Rules of this file:
 
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, run_first, to_start
 from mdcluster.core.model import (
     LOOKING,
     ArrayState,
@@ -31,6 +32,7 @@ from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import bad_sectors
 from mdcluster.core.rules.crash_repair import repaired_to
 from mdcluster.core.rules.geometry import end_sectors, may_look, needs_sync, positions_of, redundant
+from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.replacement import retire
 from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 
@@ -42,11 +44,12 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
         return Reason(
             Code.BUSY,
             f"{state.name}: cannot start {change.kind}: another sync ({state.sync.kind}) is "
-            f"running; run mdcadm --wait {state.name} first",
+            "running",
+            until_synced(state),
         )
     if not state.active:
-        option = "--activate" if state.exclusive else "--assemble"
-        return f"{state.name}: cannot start {change.kind}: the array is stopped; {option} it first"
+        hint = run_first(*to_start(state.name, exclusive=state.exclusive))
+        return Hint(f"{state.name}: cannot start {change.kind}: the array is stopped; ", hint)
     if state.former_sectors is not None:
         return Reason(
             Code.BUSY,
@@ -57,8 +60,8 @@ def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if recovering and change.kind not in (SyncKind.RECOVER, SyncKind.BITMAP):
         return Reason(
             Code.BUSY,
-            f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still "
-            "recovering; --wait for it",
+            f"{state.name}: cannot start {change.kind}: {recovering[0].device} is still recovering",
+            until_synced(state),
         )
     if change.ranged:
         return _begin_range_repair(state)
@@ -95,7 +98,7 @@ def _why_no_pass(state: ArrayState, change: BeginSync) -> str:
     if change.kind not in LOOKING or not state.running:
         return "there is nothing to do" if state.running else "no node runs the array"
     if due is not None:
-        return Reason(Code.BUSY, f"a sync ({due}) is pending; --wait for it")
+        return Reason(Code.BUSY, f"a sync ({due}) is pending", until_synced(state))
     return "the array has no redundancy, so there is nothing to compare; --add a member"
 
 

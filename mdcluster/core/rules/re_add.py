@@ -12,7 +12,8 @@
 
 from dataclasses import replace
 
-from mdcluster.core.model import ArrayState, FailMember, Member, MemberState, Stamp
+from mdcluster.core.cures import DEVICE, Hint, mdcadm
+from mdcluster.core.model import ArrayState, DeviceId, FailMember, Member, MemberState, Stamp
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules import bad_sectors
 from mdcluster.core.rules.geometry import copy_orders, needs_sync, vacant_roles
@@ -65,18 +66,23 @@ def is_covered(state: ArrayState, member: Member) -> bool:
     return state.level == 1 or state.degraded == 1
 
 
+def needs_add(state: ArrayState, device: DeviceId, cause: str) -> Reason:
+    """The refusal of a member that can return only as a new one."""
+    remove = ("--remove", device) if state.member(device) else ()
+    cure = mdcadm(state.name, *remove, "--add", DEVICE)
+    return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
+
+
 def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
     """The role to which a faulty member returns, or why it cannot."""
     vacant = free_roles(state)
     if not vacant:
-        return f"{refused}: its role was taken over; --remove and --add it as a spare"
+        return needs_add(state, member.device, f"{refused}: its role was taken over")
     if not state.writes_bitmap:
-        return f"{refused}: the array has no bitmap; --remove and --add it for a full recovery"
+        return needs_add(state, member.device, f"{refused}: the array has no bitmap")
     if not member.by_bitmap:
-        return (
-            f"{refused}: the bitmaps do not cover all the writes it missed; --remove and --add it "
-            "for a full recovery"
-        )
+        cause = f"{refused}: the bitmaps do not cover all the writes it missed"
+        return needs_add(state, member.device, cause)
     if why := unfenced_problem(state, member.device):
         return Reason(Code.BUSY, f"{refused} now: {why}")
     if member.unverified and must_close_ranks(state):

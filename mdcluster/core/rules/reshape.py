@@ -18,6 +18,7 @@ Rules of this file:
 
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, mdcadm, run_first
 from mdcluster.core.model import (
     LOOKING,
     ArrayState,
@@ -34,6 +35,7 @@ from mdcluster.core.rules.geometry import (
     size_limit_sectors,
     unequal_from_sectors,
 )
+from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.statecheck import SECTORS_MAX, level_problem
 
 
@@ -76,7 +78,7 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
         )
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
-        return f"{', '.join(faulty)} is faulty; --remove it first"
+        return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
     surplus = len(_in_use(state)) - wanted
     if surplus > 0:
         return f"{wanted + surplus} members are in use; --fail and --remove {surplus} of them first"
@@ -86,7 +88,7 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
 def _under_way(state: ArrayState) -> str:
     assert state.sync is not None
     doing = "compared" if state.sync.kind in LOOKING else "copied"
-    return Reason(Code.BUSY, f"members are being {doing}; --wait for that")
+    return Reason(Code.BUSY, f"members are being {doing}", run_first("--wait", state.name))
 
 
 def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
@@ -117,7 +119,7 @@ def _size_problem(state: ArrayState, size: int) -> str:
     if state.sync is not None:
         return _under_way(state)
     if (due := needs_sync(state)) is not None:
-        return Reason(Code.BUSY, f"a sync ({due}) is pending; --wait for it")
+        return Reason(Code.BUSY, f"a sync ({due}) is pending", until_synced(state))
     if state.former_sectors is not None:
         return Reason(Code.BUSY, "the previous resize has not reached every node yet; try again")
     grain = state.chunk_sectors or 8
@@ -126,12 +128,14 @@ def _size_problem(state: ArrayState, size: int) -> str:
             Code.INVALID,
             f"the size is out of range (minimum {grain // 2}K) or not a multiple of {grain // 2}K",
         )
-    least = min(state.members, key=lambda m: m.data_size_sectors)
-    if least.data_size_sectors < size:
-        return (
-            f"{least.device} has room for {least.data_size_sectors // grain * grain // 2}K; "
-            "enlarge it and rescan it on every host, or replace it with a larger device"
-        )
+    if small := [m for m in state.members if m.data_size_sectors < size]:
+        least = min(small, key=lambda m: (m.role < 0, m.data_size_sectors))
+        cause = f"{least.device} has room for {least.data_size_sectors // grain * grain // 2}K"
+        hint = "enlarge it and rescan it on every host, or replace it with a larger device"
+        if least.role < 0:
+            cure = mdcadm(state.name, "--remove", *(m.device for m in small))
+            hint = Hint(f"it is {least.state.words}, so first run ", cure)
+        return Reason(Code.CONFLICT, cause, hint)
     limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
     if size > limit:
         return Reason(

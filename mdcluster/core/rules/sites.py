@@ -10,7 +10,7 @@ from itertools import chain, zip_longest
 
 from mdcluster.core.model import ArrayState, CreateArray, Member, NewMember, SetSites
 from mdcluster.core.reasons import Code, Reason
-from mdcluster.core.rules.geometry import data_sets
+from mdcluster.core.rules.geometry import data_sets, survives_without
 
 
 def set_sites(state: ArrayState, change: SetSites) -> ArrayState:
@@ -31,6 +31,15 @@ def without_full_copy(state: ArrayState) -> tuple[str, ...]:
         for roles in sets
     )
     return tuple(sorted(frozenset().union(*lacking)))
+
+
+def indispensable_sites(state: ArrayState) -> list[str]:
+    """The sites whose loss would take every copy in sync of some data."""
+    return [
+        site
+        for site in sorted(sites_of(state.members))
+        if not survives_without(state, *(m.device for m in state.members if m.site == site))
+    ]
 
 
 def misfit(state: ArrayState, new: Member) -> str:

@@ -8,6 +8,7 @@ as FAULTY, which keeps every other array and `--zero-superblock` away from it.
 from collections.abc import Iterable
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, mdcadm, run_first
 from mdcluster.core.model import (
     NODES_MAX,
     ArrayChange,
@@ -30,6 +31,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
+from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.statecheck import name_problem
 
 _GONE = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
@@ -58,20 +60,21 @@ def _array_problem(state: ArrayState) -> str:
     if state.snapshot is not None:
         return in_the_way(state.snapshot)
     if kind := state.sync.kind if state.sync else needs_sync(state):
-        hint = f"run mdcadm --wait {state.name} first"
-        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", hint)
+        return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", until_synced(state))
     if state.degraded:
         return Reason(Code.CONFLICT, "it is degraded", "--re-add or replace the missing member")
     if state.raid_disks == 1:
         return Reason(Code.LAST_COPY, "it has only one member", "add a mirror with --grow")
     if not state.trusts_bitmap:
-        return Reason(Code.CONFLICT, "it has no bitmap", "add one with --grow --bitmap=internal")
+        return Reason(
+            Code.CONFLICT, "it has no bitmap", run_first("--grow", state.name, "--bitmap=internal")
+        )
     return ""
 
 
 def in_the_way(snapshot: Snapshot) -> Reason:
     cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
-    hint = f"run mdcadm --rejoin {snapshot.name} first, or --forget {snapshot.name}"
+    hint = Hint(run_first("--rejoin", snapshot.name), ", or ", mdcadm("--forget", snapshot.name))
     return Reason(Code.CONFLICT, cause, hint)
 
 

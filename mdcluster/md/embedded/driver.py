@@ -10,12 +10,14 @@ import logging
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt, Member, MemberState, SyncKind
 from mdcluster.core.ranges import Ranges
+from mdcluster.md.activity import Activity, RequestCounts
 from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
@@ -109,6 +111,13 @@ class EmbeddedDriver:
     def io_counters(self) -> Iterator[tuple[ArrayId, DeviceId, IoCounters]]:
         for array, running in self._arrays.items():
             yield from ((array, m.entry.device, m.io.counters) for m in running.array.members)
+
+    def activity(self, array: ArrayId) -> Activity:
+        running = self._of(array)
+        return Activity(
+            running.server.counts.copy() if running.server else RequestCounts(),
+            {m.entry.device: copy(m.io.counters) for m in running.array.members},
+        )
 
     @property
     def outlives_daemon(self) -> bool:

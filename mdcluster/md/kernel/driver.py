@@ -30,6 +30,7 @@ from mdcluster.core.model import (
 from mdcluster.core.ranges import Ranges
 from mdcluster.core.rules.bad_sectors import span_of
 from mdcluster.core.rules.crash_repair import is_repairing
+from mdcluster.md.activity import Activity, RequestCounts
 from mdcluster.md.driver import (
     ArrayBusyError,
     ArrayStatus,
@@ -77,6 +78,8 @@ ADD_GATE_MS: Final = 60_000
 STOP_AGAIN_S: Final = 0.5
 STOP_AGAIN_MAX_S: Final = 16.0
 MODULES: Final = ("md_mod", "raid1", "raid10")
+_REFUSED: Final = "the last copy has refused a write"
+_BROKEN: Final = "md has given up on the last copy; restart the array on this node"
 
 
 @dataclass(eq=False, slots=True)
@@ -764,6 +767,15 @@ class KernelDriver:
             for member in [*running.array.table.members.values()]:
                 errors = member.gate.path_errors if member.gate else 0
                 yield array, member.device, disk_counters(member.number, errors)
+
+    def activity(self, array: ArrayId) -> Activity:
+        """md counts no errors. The driver sees failed writes, but no failed read of a last copy."""
+        target = self._of(array).array
+        place, members = target.md.dir, [*target.table.members.values()]
+        counts = RequestCounts(*place.request_counts, target.failures.refused_writes, _REFUSED)
+        is_broken = not target.md.read_only and place.state == "broken"
+        counters = {m.device: disk_counters(m.number, 0) for m in members if not m.failed}
+        return Activity(counts, counters, _BROKEN * is_broken)
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._arrays)

@@ -41,6 +41,7 @@ class Failures:
     freezer: Freezer
     reads: ReadPolicy
     bitmap: Bitmap  # unused, but part of the released signature
+    refused_writes: int = 0  # how often a last copy's failed writes were let go
 
     def committed(self, state: ArrayState) -> None:
         """Close the gates of members that this state has dropped. Never waits.
@@ -219,6 +220,7 @@ class Failures:
             if member.gate:
                 member.gate.release()
         if not status.faulty:
+            self.refused_writes += status.unacknowledged_errors > 0
             if member.gate:
                 member.gate.refused()
             self.blocked.release_last_copy()  # before 6.7 md's lock is needed for what follows

@@ -262,6 +262,13 @@ class ArrayDir:
         return sum(_numbers(self.path.parent / "inflight")[1:])
 
     @property
+    def request_counts(self) -> tuple[list[int], list[int]]:
+        """Reads and writes of programs: completed, and in flight."""
+        stat = [*_numbers(_below(self.path, "../stat")), *[0] * 9]
+        in_flight = [*_numbers(self.path.parent / "inflight"), 0, 0] if stat[8] else [0, 0]
+        return [stat[0], stat[4]], in_flight[:2]
+
+    @property
     def write_count(self) -> int | None:
         """Writes that md has completed; None if the statistics are switched off."""
         counted = _numbers(_below(self.path, "../stat"))

@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.errors import MdclusterError
+from mdcluster.md.activity import RequestCounts
 from mdcluster.md.buffers import pooled_buffer
 from mdcluster.md.nbd import protocol as proto
 from mdcluster.md.nbd.export import BlockBackend, NbdExport, Negotiation
@@ -99,7 +100,10 @@ class _Budget:
 class _Connection:
     """One client, from greeting to close."""
 
-    def __init__(self, export: NbdExport, limits: NbdLimits, sock: socket.socket) -> None:
+    def __init__(
+        self, export: NbdExport, limits: NbdLimits, sock: socket.socket, counts: RequestCounts
+    ) -> None:
+        self._counts = counts
         self._export = export
         self._limits = limits
         self._stream = StreamSocket(sock)
@@ -190,7 +194,8 @@ class _Connection:
         self, number: int, request: Request, payload: memoryview, cost_bytes: int
     ) -> None:
         data: bytes | memoryview = b""
-        error = 0
+        error, kind = 0, request.command != Command.READ
+        self._counts.in_flight[kind] += 1
         try:
             data = await self._export.execute(request, payload, self._stream.has_peer)
         except OSError as failure:
@@ -199,16 +204,22 @@ class _Connection:
                 self.end()
                 return
             error = proto.error_of(failure)
+            if failure.errno == errno.EIO:  # the others are the client's own doing
+                self._counts.note_failure(failure.strerror or "I/O error")
             _LOG.debug("NBD %s: %s answered: %s", self._export.name, request, failure)
         except MdclusterError as failure:
             error = errno.EIO
+            self._counts.note_failure(str(failure))
             _LOG.warning("NBD %s: %s failed: %s", self._export.name, request, failure)
         except Exception:  # noqa: BLE001 - a bug ends only its connection
             _LOG.exception("NBD %s: internal error in a request of %s; dropping its connection",
                            self._export.name, self._peer)  # fmt: skip
             self._stream.shutdown()
             error = errno.EIO
+            self._counts.note_failure("internal error; see the daemon's log")
         finally:
+            self._counts.in_flight[kind] -= 1
+            self._counts.completed[kind] += 1
             del self._requests[number]
         header = proto.encode_reply(request.cookie, error)
         self._replies.put(header, data, cost_bytes, more=bool(self._requests))
@@ -240,6 +251,7 @@ class NbdServer:
         if not 1 <= align_bytes <= 65536 or align_bytes & (align_bytes - 1):
             raise ValueError(f"align_bytes must be a power of two up to 65536, not {align_bytes}")
         self.path = path
+        self.counts = RequestCounts()
         self._export = NbdExport(export, backend, align_bytes)
         self._limits = limits or NbdLimits()
         self._listener: socket.socket | None = None
@@ -319,7 +331,7 @@ class NbdServer:
                              self._export.name, _peer_of(sock), self.connections)  # fmt: skip
                 sock.close()
                 continue
-            connection = _Connection(self._export, self._limits, sock)
+            connection = _Connection(self._export, self._limits, sock, self.counts)
             self._track(connection, connection.run())
 
     def _track(self, connection: _Connection, run: Coroutine[None, None, None]) -> None:

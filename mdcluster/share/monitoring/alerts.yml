@@ -52,6 +52,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.array }} is degraded; see mdcadm --detail"
+      - alert: MdclusterDataUnreadable
+        expr: max by (job, array) (mdcluster_array_problem{cause="unreadable"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of {{ $labels.array }} can supply some sectors; see mdcadm --detail"
+      - alert: MdclusterArrayUnhealthy
+        expr: >-
+          max by (job, array) (mdcluster_array_health == 1)
+          unless max by (job, array) (mdcluster_array_degraded) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.array }} is not healthy; see mdcadm --why"
+      - alert: MdclusterUnhealthy
+        expr: max by (job) (mdcluster_health) > max by (job) (mdcluster_array_health or mdcluster_health * 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has a problem that no array shows; see mdcadm --cluster --test"
+      - alert: MdclusterMemberSlow
+        expr: max by (job) (mdcluster_waiting_seconds{cause="slow"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member or a path to it is slow; see mdcadm --why"
       - alert: MdclusterLinkDown
         expr: min by (job, peer, link) (mdcluster_link_up) == 0
         for: 5m

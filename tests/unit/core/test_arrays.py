@@ -641,7 +641,7 @@ def test_a_check_needs_two_copies_and_nothing_due() -> None:
     check = BeginSync(ARRAY, SyncKind.CHECK)
     assert "(resync) is pending" in refusal(mirror(clean=False), check)
     assert "(bitmap) is pending" in refusal(change(mirror(), EndLife(ARRAY, N3)), check)
-    assert "dev-c is still recovering; --wait for it" in refusal(
+    assert "dev-c is still recovering; run mdcadm --wait" in refusal(
         change(mirror(spares=1), fail(A)), check
     )
     assert "redundancy" in refusal(change(mirror(), fail(A)), check)
@@ -796,7 +796,7 @@ def test_bits_of_dead_lives_then_recoveries_then_a_resync() -> None:
     reads may go to another member."""
     state = change(mirror(raid_disks=3, spares=1, clean=False), fail(A), EndLife(ARRAY, N2))
     assert needs_sync(state) is SyncKind.BITMAP
-    assert "dev-d is still recovering; --wait for it" in refusal(
+    assert "dev-d is still recovering; run mdcadm --wait" in refusal(
         state, BeginSync(ARRAY, SyncKind.RESYNC)
     )
     state = change(syncing(state, SyncKind.BITMAP), EndSync(ARRAY, 1, (N2,)))

@@ -96,7 +96,11 @@ def test_one_copy_is_enough_if_it_is_meant() -> None:
         (mirror(), 0, "takes 1 to 32"),
         (mirror(), 33, "takes 1 to 32"),
         (mirror(raid_disks=3), 2, "3 members are in use; --fail and --remove 1 of them"),
-        (change(mirror(raid_disks=3), gone(A)[0]), 2, "dev-a is faulty; --remove it first"),
+        (
+            change(mirror(raid_disks=3), gone(A)[0]),
+            2,
+            "dev-a is faulty; run mdcadm md0 --remove failed",
+        ),
         (change(mirror(raid_disks=3), gone(A)[0]), 4, "dev-a is faulty"),
         (syncing(mirror(clean=False), SyncKind.RESYNC), 3, "members are being copied"),
         (syncing(mirror(), SyncKind.CHECK), 3, "members are being compared"),

@@ -265,3 +265,9 @@ async def test_but_not_for_ever(script: Script) -> None:
     ended = replace(ask(), heard_ms=clock.now_ms, closed=True)
     clock.now_ms += RESTART_MS
     assert isinstance(await fence.fence(ended), Confirmed)
+
+
+async def test_a_plug_that_two_nodes_share_is_never_switched(script, tmp_path):
+    copied = replace(agent(script(OFF)), nodes={"b": {"plug": "6"}, "c": {"plug": "6"}})
+    assert "b has the same plug" in await why(AgentFence(copied, 0, Clock()))
+    assert ran(tmp_path) == []

@@ -337,7 +337,8 @@ async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
     handler._around = cast(
         Surroundings,
         SimpleNamespace(
-            registry=SimpleNamespace(paths={}, former_paths={}, numbers={}, owned=()),
+            registry=SimpleNamespace(paths={}, former_paths={}, numbers={}, owned=(), absent=()),
+            evidence=None,
             driver=SimpleNamespace(arrays=tuple, strangers=()),
             links=list,
             spectators=frozenset,

@@ -23,7 +23,7 @@ class Disks:
         self.threads = set()
         self.read = []
 
-    def check(self, path, identity):
+    def check(self, path, identity, copies):
         self.threads.add(threading.get_ident())
         self.read.append(path)
         if path == self.hung:

@@ -38,7 +38,8 @@ class Daemon:
         self._take = host.take
         host.take = self._hear_answers  # type: ignore[method-assign]
         around = SimpleNamespace(
-            registry=SimpleNamespace(paths={}, former_paths={}, numbers={}, owned=()),
+            registry=SimpleNamespace(paths={}, former_paths={}, numbers={}, owned=(), absent=()),
+            evidence=None,
             driver=SimpleNamespace(arrays=tuple, strangers=()),
             links=list,
             spectators=frozenset,

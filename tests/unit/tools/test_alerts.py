@@ -4,6 +4,7 @@ import pytest
 
 from mdcluster.control.arrays import (
     ArrayWord,
+    Health,
     MdstatArray,
     MemberInfo,
     MemberWord,
@@ -18,6 +19,7 @@ from mdcluster.tools.live.alerts import (
     DAEMON_LOST_MS,
     HELD_MAX,
     NO_WRITER_MS,
+    UNHEALTHY_MS,
     WAITING_MS,
     Alert,
     Look,
@@ -266,3 +268,38 @@ def test_mdadm_conf() -> None:
     assert mdadmconf.load("none") == mdadmconf.Conf()
     with pytest.raises(mdadmconf.ConfError, match="cannot be read: No such file"):
         mdadmconf.load("/nonexistent/mdadm.conf")
+
+
+def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():
+    lost = DATA._replace(health=Health.DEGRADED, causes=("unreadable",))
+    link = Waiting("b", "a link to it is down", 0, "link", ("b",))
+    status = cluster()._replace(health=Health.DEGRADED, problems=(link,))
+    well = look(DATA, status=cluster()._replace(health=Health.HEALTHY, problems=()))
+    tracker, ill = Tracker(ALL), look(lost, status=status)
+
+    def told(one, now_ms):
+        return sorted(alert[:2] for alert in tracker.see(one, now_ms))
+
+    assert told(well, 0) == told(ill, 1) == [] and tracker.is_timing
+    assert told(ill, 1 + UNHEALTHY_MS) == [("Unhealthy", DEVICE), ("Unhealthy", status.name)]
+    assert told(ill, 9 * UNHEALTHY_MS) == [] and not tracker.is_timing
+    assert told(well, 9 * UNHEALTHY_MS) == [("Healthy", DEVICE), ("Healthy", status.name)]
+    assert between(look(lost))[0][0] == "Unhealthy"  # --oneshot
+
+
+def test_a_missing_member_raises_only_mdadms_event():
+    failed = members(IN_SYNC, FAULTY)._replace(health=Health.DEGRADED, causes=("degraded",))
+    assert between(look(failed)) == [("DegradedArray", DEVICE)]
+
+
+def test_a_slow_member_raises_one_alert():
+    wait = Waiting("data", "sdb is slow", WAITING_MS, "slow", ("a", "d1"))
+    slow = look(DATA, status=cluster()._replace(waiting=(wait,)))
+    assert between(look(DATA), slow) == [("SlowMember", DEVICE, "sdb is slow")]
+    assert between(slow, slow) == []
+
+
+@pytest.mark.parametrize(("causes", "events"), [(("requests",), 1), (("lease", "requests"), 0)])
+def test_failing_requests_raise_an_alert_at_once_unless_a_failover_explains_them(causes, events):
+    blocked = DATA._replace(health=Health.BLOCKED, causes=causes)
+    assert [one[0] for one in between(look(DATA), look(blocked))] == ["Blocked"] * events

@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -659,3 +660,36 @@ def test_a_drill_of_the_writer_waits_for_the_witness_to_follow_the_transfer(run:
     with FakeDaemon(path, answers({"status": status, "transfer": None, "fence_drill": drill})):
         code, _, said = run("--fence-drill b")
     assert (code, alive) == (0, []), said
+
+
+@pytest.mark.parametrize(
+    ("option", "terminal", "answer", "code", "asks"),
+    [
+        ("--fence", True, "n\n", 1, True),
+        ("--fence", True, "y\n", 0, True),
+        ("--fence", False, "", 0, False),
+        ("--fence-ack", True, "", 0, False),
+    ],
+)
+def test_fence_asks_on_a_terminal(run, path, monkeypatch, option, terminal, answer, code, asks):
+    monkeypatch.setattr(os, "isatty", lambda fd: terminal and fd == 0)
+    monkeypatch.setattr(sys, "stdin", io.StringIO(answer))
+    with FakeDaemon(path, answers(GOOD)):
+        got, _, err = run(f"{option} b")
+    assert (got, "Is b powered off?" in err) == (code, asks)
+    assert ("b is declared fenced" in err) == (code == 0)
+
+
+def test_a_report_without_a_daemon(run, tmp_path, monkeypatch):
+    (tmp_path / "toml").write_text(
+        f"[paths]\nstate_dir = '{tmp_path}'\n"
+        "[fence.agent]\ncommand = '/bin/true'\noptions.password = 'swordfish'\n"
+    )
+    monkeypatch.setattr("mdcluster.config.settings.SETTINGS_FILE", tmp_path / "toml")
+    monkeypatch.setattr("mdcluster.daemon.bundle._run", lambda command: ["it said swordfish"])
+    code, _, err = run(f"--report {tmp_path}/report.tar.gz")
+    assert code == 1 and "run --report on another node too" in err
+    with tarfile.open(tmp_path / "report.tar.gz") as tar:
+        files = {Path(one.name).name: tar.extractfile(one).read().decode() for one in tar}
+    assert "/bin/true" in files["settings.txt"] and "it said" in files["daemon.log"]
+    assert "swordfish" not in "".join(files.values())

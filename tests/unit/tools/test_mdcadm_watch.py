@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from rich.text import Text
 
-from mdcluster.control.arrays import MdstatData, SyncInfo, SyncState, Waiting
+from mdcluster.control.arrays import Health, MdstatData, MemberWord, SyncInfo, SyncState, Waiting
 from mdcluster.control.history import HistoryData, HistoryEntry
 from mdcluster.control.protocol import EventLine, Request
 from mdcluster.control.server import ReplySink
@@ -433,3 +433,14 @@ def test_clocks_are_no_change_and_a_percent_is() -> None:
         moved = SYNC._replace(position_sectors=SYNC.position_sectors + sectors, speed_kib=1)
         arrays = (NAMED[0]._replace(sync=moved), *NAMED[1:])
         assert (watch.told(SCENE._replace(arrays=arrays)) == watch.told(SCENE)) is same
+
+
+@pytest.mark.parametrize("health", [Health.DEGRADED, Health.BLOCKED])
+def test_an_array_with_all_its_members_shows_its_rating(health):
+    in_sync = tuple(
+        m._replace(state=MemberWord.IN_SYNC, role=n) for n, m in enumerate(NAMED[0].members)
+    )
+    array = NAMED[0]._replace(members=in_sync, health=health)
+    problem = Waiting("data", "requests fail", 0, "requests")
+    text = snapshot(SCENE._replace(arrays=(array,), status=CALM._replace(problems=(problem,))))
+    assert f"on 3 nodes  {health}" in text and "Problems: 1\n  data: requests fail" in text

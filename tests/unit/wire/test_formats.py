@@ -18,7 +18,7 @@ PROTOCOLS = {
     3: "a43a5796ea21",
     4: "0ff0b361f801",
     5: "1231650cb9d6",
-    6: "a061d25e7db2",
+    6: "2c6eb263f1ea",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",

@@ -4,11 +4,9 @@ from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
 from mdcluster.control.verbs import ArrayArgs, Verb
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
 from tests.walk.copies.disks import BLOCKS
+from tests.walk.copies.health import NOTICE_S, check_health
 from tests.walk.copies.model import describe
 from tests.walk.report import Violation
-
-NOTICE_S = 10.0
-"""The poll takes a second, and the machine may be slow."""
 
 
 def check_all(rig, rng):
@@ -17,6 +15,7 @@ def check_all(rig, rng):
     if detail and detail.running:
         rig.until("damage is noticed", lambda: _damage_is_noticed(rig), NOTICE_S)
         check_reads(rig, rng.choice(detail.running), rng.sample(range(BLOCKS), 16))
+    check_health(rig, rng)
     rig.model.check()
 
 

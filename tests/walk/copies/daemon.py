@@ -2,6 +2,7 @@
 
 * A read fails if it meets a sector that holds `BAD`. A write therefore repairs the sector.
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
+* While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 """
@@ -11,10 +12,12 @@ import os
 import signal
 import sys
 import threading
+import time
 from pathlib import Path
 
 BAD = b"<a bad sector>"
 BLOCK_BYTES = 4096
+SLOW_S = 0.25
 
 
 def install(folder):
@@ -25,6 +28,8 @@ def install(folder):
     def check_path(image):
         if image and os.path.exists(f"{folder}/lost-{image}"):
             raise OSError(errno.EIO, "Input/output error (no path)")
+        if image and os.path.exists(f"{folder}/slow-{image}"):
+            time.sleep(SLOW_S)
 
     def is_time_to_stall():
         with counting:

@@ -2,6 +2,7 @@
 
 import os
 import struct
+import time
 import zlib
 
 from mdcluster.metadata.scan import read_member
@@ -51,13 +52,36 @@ FOREIGN_WRITES = {
 
 class Disk:
     def __init__(self, path):
-        self.path, self.name = path, path.name
+        self.path, self._images = path, path.parent
         self.backup = None  # its event count and content at some earlier time
         self.damaged = False  # someone else wrote to it, and it has not been a new member since
         self.former_uuid = ""  # as a member, before that
 
     def __repr__(self):
         return self.name
+
+    @property
+    def name(self):
+        return self.path.name
+
+    @property
+    def is_unplugged(self):
+        return self.path.parent != self._images
+
+    def unplug(self):
+        """It goes where no daemon looks, and what the daemons have open fails."""
+        self._move(self._images.parent / self.name)
+
+    def plug_in(self, name):
+        self._move(self._images / name)
+
+    def _move(self, path):
+        with self.path.open("rb") as file:
+            self.path.unlink()
+            time.sleep(0.05)  # A write that has begun still lands.
+            staged = self._images.parent / "moving"
+            staged.write_bytes(file.read())
+        self.path = staged.rename(path)
 
     @property
     def superblock(self):

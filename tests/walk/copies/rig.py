@@ -14,7 +14,8 @@ from tests.nbd_client import NbdClient, NbdRequestError
 from tests.walk.admin import DONE, Admin
 from tests.walk.copies import daemon
 from tests.walk.copies.disks import BLOCKS, IMAGE_BYTES, MIB, Disk, offset_of
-from tests.walk.copies.model import Model
+from tests.walk.copies.model import Model, sectors_of
+from tests.walk.copies.results import check_result
 from tests.walk.nodes import Nodes, Topology
 from tests.walk.report import Violation
 from tests.walk.settle import has_leases
@@ -31,7 +32,7 @@ class Rig(ExitStack):
     def __init__(self, base, report, python=None):
         """python: the command that runs another release's modules."""
         super().__init__()
-        self.report = report
+        self.report, self.prints_cures = report, python is None
         self.nodes = self.enter_context(
             Nodes(base, Topology("abc"), report, settings="", default_timings=False)
         )
@@ -47,11 +48,12 @@ class Rig(ExitStack):
 
     # --- waiting -----------------------------------------------------------------------------
 
-    def within(self, seconds, attempt):
+    def within(self, seconds, attempt, daemons_live=True):
         """Its first true result, or None."""
         end_s = time.monotonic() + seconds
         while not (result := attempt()):
-            self.nodes.check_alive()
+            if daemons_live:
+                self.nodes.check_alive()
             self.report.raise_violations()
             if time.monotonic() > end_s:
                 return None
@@ -106,6 +108,15 @@ class Rig(ExitStack):
         self.lost_paths.add(mark := self.nodes[node].base / f"lost-{disk}")
         mark.touch()
 
+    def has_lost_path(self, node, disk):
+        return self.nodes[node].base / f"lost-{disk}" in self.lost_paths
+
+    def listed(self):
+        """The blocks that are listed as unreadable."""
+        spans = self.detail().unreadable
+        firsts = {block: sectors_of(block)[0] for block in range(BLOCKS)}
+        return [b for b, first in firsts.items() if any(0 <= first - lo < n for lo, n in spans)]
+
     def restore_paths(self):
         while self.lost_paths:
             self.report.log(f"path returns: {(mark := self.lost_paths.pop()).name}")
@@ -114,7 +125,7 @@ class Rig(ExitStack):
     # --- commands and I/O --------------------------------------------------------------------
 
     def send(self, node, verb, wait_s=LIMIT_S, /, **args):
-        if verb not in (Verb.CREATE, Verb.ADOPT, Verb.ERASE, Verb.TRANSFER):
+        if verb not in (Verb.CREATE, Verb.ADOPT, Verb.ERASE, Verb.TRANSFER, Verb.SHUTDOWN):
             args["array"] = self.name
         return self.admin.change(node, verb, args, wait_s)
 
@@ -123,6 +134,8 @@ class Rig(ExitStack):
         command = self.send(node, verb, **args)
         if command.is_alive():
             raise Violation(f"no progress: {command.name} waits: {command.waiting}")
+        if command.outcome == DONE:
+            check_result(self, node, command)
         return command
 
     def does(self, node, verb, /, **args):
@@ -140,6 +153,16 @@ class Rig(ExitStack):
 
         with suppress(NbdError, TimeoutError):
             asyncio.run(run())
+
+    def size_bytes(self, node):
+        """As applications see it there; 0 if the node does not serve the array."""
+
+        async def work(client):
+            found.append(client.size_bytes)
+
+        found = [0]
+        self._session(node, work)
+        return found[-1]
 
     def write(self, node, blocks, like_filler=False):
         async def work(client):

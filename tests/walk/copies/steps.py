@@ -8,10 +8,12 @@ import time
 
 from mdcluster.control.arrays import MemberWord
 from mdcluster.control.verbs import Verb
+from mdcluster.core.cures import mdcadm, to_start
 from mdcluster.core.reasons import Code
 from mdcluster.core.rules.bad_sectors import UNREADABLE_MAX
 from tests.walk.admin import DONE
 from tests.walk.copies import checks
+from tests.walk.copies.cures import Administrator
 from tests.walk.copies.disks import (
     BAD_BLOCK,
     BLOCKS,
@@ -20,8 +22,10 @@ from tests.walk.copies.disks import (
     IMAGE_BYTES,
     SIZE_BYTES,
 )
-from tests.walk.copies.model import filler, sectors_of
+from tests.walk.copies.health import check_health
+from tests.walk.copies.model import filler
 from tests.walk.report import Violation
+from tests.walk.settle import has_leases
 
 REST_S = 3.0
 IN_SYNC, FAULTY = MemberWord.IN_SYNC, MemberWord.FAULTY
@@ -62,9 +66,15 @@ class Steps:
         return [disk for disk in self.members(IN_SYNC) if not disk.damaged]
 
     def listed(self):
-        spans = self.rig.detail().unreadable
-        firsts = {block: sectors_of(block)[0] for block in range(BLOCKS)}
-        return [b for b, first in firsts.items() if any(0 <= first - lo < n for lo, n in spans)]
+        return self.rig.listed()
+
+    def new_disk(self):
+        if not self.outsiders():
+            self.does(Verb.REMOVE, device="faulty")
+        disk = self.rng.choice(self.outsiders())
+        self.fault(f"{disk} is a new disk", lambda: disk.write(*FOREIGN_WRITES["zeroed"]))
+        disk.damaged, disk.backup = False, None
+        return disk
 
     def rest(self):
         return self.rig.within(REST_S, self.rig.is_at_rest)
@@ -123,11 +133,25 @@ class Steps:
         self.rewrite()
 
     def heal(self):
-        """Follow the manual until the array is whole. A recovery must then end."""
+        """Start the array, and do what the cluster says until it is healthy."""
         rig = self.rig
         rig.restore_paths()
         if not self.intact():
             return self.start_anew()
+        if not rig.prints_cures:
+            return self._heal_by_the_manual()
+        administrator = Administrator(rig, self.new_disk)
+        if not rig.detail().running:
+            start = to_start(rig.name, exclusive=self.exclusive)
+            administrator.follow(mdcadm(*start))
+        if not (rig.detail().running and administrator.restore_health()):
+            return self.start_anew()
+        return True
+
+    def _heal_by_the_manual(self):
+        rig = self.rig
+        if rig.detail().running and not rig.write(self.node, [0]):
+            self.rig.within(REST_S, self.stop)
         if not rig.detail().running and not self.start() and not self.start(run=True):
             return False
         for node in () if self.exclusive else set(rig.nodes.awake) - set(rig.detail().running):
@@ -228,6 +252,60 @@ class Steps:
         self.write()
         rig.restore_paths()
         rig.until("the failures end", lambda: not any(x.is_alive() for x in sent))
+
+    def _in_any_state(self, harm, undo):
+        """A fault that lasts until the health tests have shown it."""
+        if not self.rest() or self.intact() != self.members(IN_SYNC):
+            return False
+        verb = self.rng.choice((None, None, Verb.STOP, Verb.PAUSE))
+        if verb:
+            self.does(verb)
+        harm(self.rng.choice(self.members(IN_SYNC)))
+        check_health(self.rig, self.rng, writes=self.rng.random() < 0.5)
+        undo()
+        self.heal()
+        if self.rig.detail().paused_s:
+            self.does(Verb.RESUME)
+        return True
+
+    def unplug(self):
+        """The disk returns as a new device, often under another name."""
+
+        def plug_in():
+            (disk,) = (one for one in self.rig.disks if one.is_unplugged)
+            name = disk.name + "x" * (self.rng.random() < 0.6)
+            self.fault(f"{disk} returns as {name}", lambda: disk.plug_in(name))
+
+        return self._in_any_state(lambda x: self.fault(f"{x} is unplugged", x.unplug), plug_in)
+
+    def lose_path_for_long(self):
+        rig = self.rig
+        node = self.rng.choice((rig.writer(), self.node))
+        return self._in_any_state(lambda disk: rig.lose_path(node, disk), rig.restore_paths)
+
+    def shut_down(self):
+        """Often while a node that runs the array hangs."""
+        rig, nodes, node = self.rig, self.rig.nodes, self.node
+        if not self.rest():
+            return False
+        others = [one for one in rig.detail().running if one != node]
+        if others and self.rng.random() < 0.5:
+            nodes.freeze(hung := self.rng.choice(others))
+
+            def is_disconnected():
+                status = rig.admin.status(node)
+                return status and not any(x.alive for x in status.nodes if x.name == hung)
+
+            rig.until(f"{hung} is disconnected", is_disconnected)
+            rig.run(node, Verb.SHUTDOWN)
+            nodes.thaw(hung)
+        elif rig.does(node, Verb.SHUTDOWN):
+            for name in (names := nodes.awake):
+                nodes.await_exit(name)
+            for name in names:
+                nodes.start(name)
+        rig.until("all have leases", lambda: has_leases(rig))
+        return True
 
     def transfer(self):
         nodes = self.rig.nodes.awake
@@ -445,6 +523,9 @@ WEIGHTS = {
     Steps.back_up: 2,
     Steps.foreign_write: 3,
     Steps.lose_path: 1.5,
+    Steps.lose_path_for_long: 0.7,
+    Steps.unplug: 1,
+    Steps.shut_down: 0.3,
     Steps.transfer: 0.5,
     Steps.kill: 0.5,
     Steps.stall_in_add: 1,

@@ -1,0 +1,50 @@
+"""Faults that the settings and clusterips show without a host. Pure.
+
+`mdclusterd --check`, the log, `mdcadm --doctor` and `mdcadm --setup` all apply this list.
+"""
+
+import ipaddress
+from collections.abc import Iterator, Sequence
+from itertools import combinations
+
+from mdcluster.config.clusterips import NodeLine
+from mdcluster.config.settings import Settings
+from mdcluster.control.checkup import Finding, Topic, errors, warnings
+
+
+def cluster_findings(settings: Settings, nodes: Sequence[NodeLine]) -> list[Finding]:
+    voters = [node.name for node in nodes if not node.spectator]
+    return [*_same_fence_options(settings, voters), *_no_common_family(nodes)]
+
+
+def _same_fence_options(settings: Settings, voters: Sequence[str]) -> Iterator[Finding]:
+    if (agent := settings.fence.agent) is None:
+        return
+    groups = {tuple(sorted({name, *agent.twins_of(name)} & {*voters})) for name in voters}
+    for group in sorted(group for group in groups if len(group) > 1):
+        yield from (errors if agent.names_plug(group[0]) else warnings)(
+            Topic.FENCING,
+            f"{' and '.join(group)} have the same fence options, so fencing one could switch off "
+            "the other; correct [fence.agent.nodes] and run mdcadm --reload",
+        )
+
+
+def _no_common_family(nodes: Sequence[NodeLine]) -> Iterator[Finding]:
+    for one, other in combinations(nodes, 2):
+        versions = _ip_versions(one), _ip_versions(other)
+        if all(versions) and versions[0].isdisjoint(versions[1]):
+            yield from errors(
+                Topic.SETTINGS,
+                f"{one.name} has only IPv{min(versions[0])} and {other.name} only "
+                f"IPv{min(versions[1])}, so they cannot connect; use one kind in clusterips",
+            )
+            return
+
+
+def _ip_versions(node: NodeLine) -> set[int]:
+    """Empty if the line has a host name, which may stand for either."""
+    try:
+        addresses = [ipaddress.ip_address(address.host) for address in node.addresses]
+    except ValueError:
+        return set()
+    return {4 if getattr(one, "ipv4_mapped", None) else one.version for one in addresses}

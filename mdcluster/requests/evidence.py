@@ -1,0 +1,151 @@
+"""What this node has lately measured of each array, and what that lacks for health. Pure.
+
+The rules know no causes: a request has failed or stalled, or a member was not read.
+"""
+
+from collections.abc import Container, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from mdcluster.control.arrays import Waiting
+from mdcluster.core.cures import Hint, mdcadm, to_start
+from mdcluster.core.model import ArrayState, DeviceId
+from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.waits import Cause
+from mdcluster.md.activity import Activity, RequestCounts
+from mdcluster.md.io_counters import IoCounters
+from mdcluster.requests.latency import MemberLatencies
+
+MISSES_MAX: Final = 1
+"""A single failed read may have met a change of the members."""
+STALL_MS: Final = 5000
+QUIET_MS: Final = 3000
+"""A failure counts for this long if requests have succeeded since."""
+FORGET_MS: Final = 10_000
+"""A failure counts for this long if no request has followed it."""
+
+
+class Probe(NamedTuple):
+    """One read of a member's header. problem: why it gave no evidence, or ''."""
+
+    problem: str
+    took_ms: float = 0
+
+
+@dataclass(slots=True)
+class _Requests:
+    last: RequestCounts = field(default_factory=RequestCounts)
+    moved_ms: list[int | None] = field(default_factory=lambda: [None, None])  # None: idle
+    failed_ms: int | None = None
+    has_succeeded: bool = False  # since that failure
+    problem: str = ""
+
+    def sample(self, activity: Activity, now_ms: int) -> None:
+        counts, last = activity.requests, self.last
+        self.last = counts
+        for kind, waiting in enumerate(counts.in_flight):
+            moved = counts.completed[kind] != last.completed[kind] or self.moved_ms[kind] is None
+            self.moved_ms[kind] = (now_ms if moved else self.moved_ms[kind]) if waiting else None
+        if counts.failed > last.failed:
+            self.failed_ms, self.has_succeeded = now_ms, False
+        elif counts.completed != last.completed:
+            self.has_succeeded = True
+        counts_for_ms = QUIET_MS if self.has_succeeded else FORGET_MS
+        if self.failed_ms is not None and now_ms - self.failed_ms >= counts_for_ms:
+            self.failed_ms = None
+        stalled = any(at is not None and now_ms - at >= STALL_MS for at in self.moved_ms)
+        if activity.refuses or self.failed_ms is not None:
+            self.problem = f"fail ({activity.refuses or counts.error})"
+        else:
+            self.problem = "do not finish" * stalled
+
+
+class ArrayEvidence:
+    """Of one array on this node."""
+
+    def __init__(self) -> None:
+        self._misses: dict[DeviceId, tuple[int, str]] = {}
+        self._requests = _Requests()
+        self._counters: Mapping[DeviceId, IoCounters] = {}
+        self._latencies = MemberLatencies()
+        self._runs_here = False
+
+    def sample(
+        self,
+        state: ArrayState,
+        probes: Mapping[DeviceId, Probe],
+        activity: Activity | None,
+        now_ms: int,
+    ) -> None:
+        """probes: those that have ended. activity: None unless the array runs here."""
+        for device, probe in probes.items():
+            count, _ = self._misses.pop(device, (0, ""))
+            if probe.problem:
+                self._misses[device] = count + 1, probe.problem
+        with_role = {member.device for member in state.writable if member.role >= 0}
+        self._misses = {x: miss for x, miss in self._misses.items() if x in with_role}
+        self._runs_here = activity is not None
+        if activity is None:
+            self._requests, self._latencies = _Requests(), MemberLatencies()
+            return
+        self._requests.sample(activity, now_ms)
+        self._sample_latencies(state, probes, activity.members)
+
+    def _sample_latencies(
+        self,
+        state: ArrayState,
+        probes: Mapping[DeviceId, Probe],
+        counters: Mapping[DeviceId, IoCounters],
+    ) -> None:
+        """The probe counts as one request, so that an idle node has figures too."""
+        before, self._counters, latencies_ms = self._counters, counters, {}
+        for device in (m.device for m in state.in_sync if m.device in counters):
+            now, old = counters[device], before.get(device, counters[device])
+            requests, time_ms = now.requests - old.requests, now.time_ms - old.time_ms
+            if requests < 0 or time_ms < 0:  # the member was attached again
+                requests, time_ms = 0, 0
+            if (probe := probes.get(device)) and not probe.problem:
+                requests, time_ms = requests + 1, time_ms + probe.took_ms
+            if requests:
+                latencies_ms[device] = time_ms / requests
+        if all(member.device in latencies_ms for member in state.in_sync):
+            exempt = {m.device for m in state.in_sync if m.write_mostly or state.sync}
+            self._latencies.sample(latencies_ms, exempt)
+
+    @property
+    def is_lacking(self) -> bool:
+        return bool(self._misses or self._requests.problem)
+
+    @property
+    def misses_members(self) -> bool:
+        return any(count > MISSES_MAX for count, _ in self._misses.values())
+
+    def waits(self, state: ArrayState, node: str, back: Container[DeviceId]) -> Iterator[Waiting]:
+        """back: the members that have returned as other devices than md has open."""
+        unread = {x: why for x, (count, why) in self._misses.items() if count > MISSES_MAX}
+        for device in (m.device for m in state.writable if m.device in unread):
+            text = f"{node} cannot read {device}: {unread[device]}"
+            is_needed = not survives_without(state, *unread)
+            if is_needed and self._runs_here:
+                ends = _without_last_copy(state, is_back=device in back)
+                yield Waiting(state.name, text, 0, Cause.PATH, (device,), ends)
+            else:
+                ends = f"{node} can read the disk again"
+                if not is_needed:
+                    cure = mdcadm(state.name, "--fail", device)
+                    ends = Hint(ends, "; if the disk itself is lost, run ", cure)
+                yield Waiting(state.name, text, 0, Cause.MEMBER, (node, device), ends)
+        if problem := self._requests.problem:
+            text = f"requests of applications on {node} {problem}"
+            ends = "requests succeed again; if no other problem explains it, see the kernel log"
+            yield Waiting(state.name, text, 0, Cause.REQUESTS, (node,), ends)
+        for device, figures in self._latencies.slow().items():
+            text = f"{device} is slow on {node}: {figures}"
+            yield Waiting(state.name, text, 0, Cause.SLOW, (node, device))
+
+
+def _without_last_copy(state: ArrayState, *, is_back: bool) -> str:
+    if not is_back:
+        return "the disk is back: it has the last copy of some data"
+    cure = mdcadm("--stop", state.name).then(*to_start(state.name, exclusive=state.exclusive))
+    return Hint("you close the array and run ", cure, ": the disk is back as a new device")

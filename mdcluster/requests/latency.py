@@ -1,0 +1,64 @@
+"""Recognises a slow member on one node, against its own past and its mirrors. Pure.
+
+A member at a far site is slower than its mirror all the time, and load slows all members down.
+So only the growth of a member's latency counts, relative to the growth of its mirrors'.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from mdcluster.core.model import DeviceId
+
+SLOW_MIN_MS: Final = 20.0
+FACTOR: Final = 4.0
+USUAL_MIN_MS: Final = 1.0
+"""Below this, a latency is mostly the noise of the host."""
+CONFIRM_SAMPLES: Final = 5
+HISTORY_SAMPLES: Final = 600
+
+
+@dataclass(slots=True)
+class _History:
+    usual_ms: float = 0
+    samples: int = 0
+    recent_ms: float = 0
+    score: int = 0  # suspicious samples raise it and others lower it, within CONFIRM_SAMPLES
+    is_slow: bool = False
+
+    @property
+    def growth(self) -> float:
+        return self.recent_ms / max(self.usual_ms, USUAL_MIN_MS) if self.samples else 1
+
+    def note(self, *, suspicious: bool) -> None:
+        self.score = min(self.score + 1, CONFIRM_SAMPLES) if suspicious else max(self.score - 1, 0)
+        self.is_slow = self.score == CONFIRM_SAMPLES or (self.is_slow and self.score > 0)
+        if not suspicious:
+            self.samples = min(self.samples + 1, HISTORY_SAMPLES)
+            self.usual_ms += (self.recent_ms - self.usual_ms) / self.samples
+
+
+class MemberLatencies:
+    """Of one array."""
+
+    def __init__(self) -> None:
+        self._members: dict[DeviceId, _History] = {}
+
+    def sample(self, latencies_ms: Mapping[DeviceId, float], exempt: Collection[DeviceId]) -> None:
+        """exempt: members whose load differs from their mirrors'. They still serve as mirrors."""
+        self._members = {x: self._members.get(x) or _History() for x in latencies_ms}
+        for device, history in self._members.items():
+            history.recent_ms = latencies_ms[device]
+        growths = {device: history.growth for device, history in self._members.items()}
+        least = max(min(growths.values(), default=1), 1)
+        for device, history in self._members.items():
+            stands_out = history.recent_ms >= SLOW_MIN_MS and growths[device] >= FACTOR * least
+            history.note(suspicious=stands_out and device not in exempt)
+
+    def slow(self) -> dict[DeviceId, str]:
+        """With the figures, in words."""
+        return {
+            device: f"a request takes {one.recent_ms:.0f} ms instead of {one.usual_ms:.1f} ms"
+            for device, one in self._members.items()
+            if one.is_slow
+        }

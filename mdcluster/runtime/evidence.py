@@ -1,0 +1,66 @@
+"""Collects the evidence for health from the poll of the members and from the driver."""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from mdcluster.control.arrays import Waiting
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId
+from mdcluster.gate import boottime_ms
+from mdcluster.md.activity import SampledDriver
+from mdcluster.md.driver import DriverError, MdDriver
+from mdcluster.members.registry import Registry
+from mdcluster.requests.evidence import ArrayEvidence, Probe
+
+RESCAN_MIN_S: Final = 1.0
+RESCAN_MAX_S: Final = 30.0
+
+
+class Evidence:
+    """Lives in the event loop."""
+
+    def __init__(
+        self,
+        driver: MdDriver,
+        registry: Registry,
+        state_of: Callable[[ArrayId], ArrayState | None],
+    ) -> None:
+        self._sampled = driver if isinstance(driver, SampledDriver) else None
+        self._registry = registry
+        self._state_of = state_of
+        self._arrays: dict[ArrayId, ArrayEvidence] = {}
+        self._missing = asyncio.Event()
+
+    def polled(self, array: ArrayId, probes: Mapping[DeviceId, Probe]) -> None:
+        if (state := self._state_of(array)) is None:
+            return
+        activity = None
+        with suppress(DriverError):  # the array does not run here
+            activity = self._sampled.activity(array) if self._sampled else None
+        if array not in self._arrays:
+            self._arrays[array] = ArrayEvidence()
+        self._arrays[array].sample(state, probes, activity, boottime_ms())
+        if self._arrays[array].misses_members:
+            self._missing.set()
+
+    def keep_only(self, arrays: Collection[ArrayId]) -> None:
+        self._arrays = {array: one for array, one in self._arrays.items() if array in arrays}
+
+    def lacking(self) -> list[ArrayId]:
+        return [array for array, one in self._arrays.items() if one.is_lacking]
+
+    def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[Waiting]:
+        for state in states:
+            if one := self._arrays.get(state.uuid):
+                yield from one.waits(state, node, self._registry.returned)
+
+    async def rescan(self) -> None:
+        """Look for unreadable members under other names, until cancelled."""
+        while await self._missing.wait():
+            pause_s = RESCAN_MIN_S
+            while any(one.misses_members for one in self._arrays.values()):
+                await self._registry.refresh()
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, RESCAN_MAX_S)
+            self._missing.clear()

@@ -1,0 +1,105 @@
+"""Health and exit codes rest on evidence: fixed sequences of the copy walk's faults."""
+
+import random
+import time
+
+import pytest
+
+from mdcluster.control.verbs import Verb
+from mdcluster.core.reasons import Code
+from tests.cluster.test_good_copies import mirror  # noqa: F401
+from tests.walk.admin import DONE
+from tests.walk.copies.cures import Administrator
+from tests.walk.copies.disks import IMAGE_BYTES, SIZE_BYTES
+from tests.walk.copies.health import check_health, exit_codes
+from tests.walk.settle import has_leases
+
+# ruff: noqa: F811
+pytestmark = pytest.mark.cluster
+extended = pytest.mark.extended
+
+
+def until_all_exit_with(rig, codes):
+    rig.until(
+        f"exit codes {codes}", lambda: {exit_codes(rig, n) for n in rig.nodes.awake} == {codes}
+    )
+
+
+def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    mirror.must(Verb.FAIL, d1)
+    mirror.fault("unplugged", d0.unplug)
+    until_all_exit_with(rig, (2, 2))
+    assert rig.detail().state != "clean"
+    assert "images/d0" in rig.admin.status("a").problems[0].reason
+    mirror.fault("back", lambda: d0.plug_in("other"))
+    assert Administrator(rig, mirror.new_disk).restore_health()
+    assert d0 in mirror.intact()
+
+
+@extended
+@pytest.mark.parametrize("verb", [Verb.STOP, Verb.PAUSE])
+def test_an_idle_array_is_healthy_only_while_its_members_are_read(mirror, verb):
+    rig = mirror.rig
+    mirror.must(verb)
+    rig.lose_path(rig.writer(), rig.disks[0])
+    check_health(rig, random.Random(1))
+    assert rig.report.counts["faults reported"] == 1
+    rig.restore_paths()
+    assert Administrator(rig, mirror.new_disk).restore_health()
+
+
+@extended
+def test_a_slow_path_is_told_from_a_slow_disk(mirror):
+    rig = mirror.rig
+
+    def says(words):
+        found = [w.reason for w in rig.admin.status("c").waiting if w.cause == "slow"]
+        return any("images/d1" in reason and words in reason for reason in found)
+
+    time.sleep(5)  # Each node takes a sample a second, and nothing shows that it has a past.
+    (rig.nodes["a"].base / "slow-d1").touch()
+    rig.until("the path is named", lambda: says("not on b, c, so the path is slow"))
+    for node in "bc":
+        (rig.nodes[node].base / "slow-d1").touch()
+    rig.until("the disk is named", lambda: says("the disk or its storage box is slow"))
+    until_all_exit_with(rig, (0, 0))
+    assert len(mirror.intact()) == 2
+
+
+@extended
+def test_a_silent_node_stops_a_shutdown_until_every_node_shows_it_as_fenced(mirror):
+    rig = mirror.rig
+    hung = next(node for node in "abc" if node != rig.writer())
+    others = "abc".replace(hung, "")
+
+    def shown():
+        nodes = (x for node in others for x in rig.admin.status(node).nodes if x.name == hung)
+        return {(one.alive, one.fenced) for one in nodes}
+
+    rig.nodes.freeze(hung)
+    rig.until("it is disconnected", lambda: shown() == {(False, False)})
+    refused = rig.run(others[0], Verb.SHUTDOWN)
+    assert refused.code == Code.PREPARE_FAILED and f"{hung} may have arrays open" in refused.text
+    rig.nodes.kill(hung)
+    rig.until("it is fenced", lambda: shown() == {(False, True)})
+    done = rig.run(others[0], Verb.SHUTDOWN)
+    assert done.outcome == DONE and f"{hung} runs no array, and cannot be reached" in done.text
+    for node in others:
+        rig.nodes.await_exit(node)
+    for node in "abc":
+        rig.nodes.start(node)
+    rig.until("all have leases", lambda: has_leases(rig))
+
+
+@extended
+def test_growing_names_a_small_spare_and_how_to_go_on(mirror):
+    rig, (d0, d1, d2, *_) = mirror.rig, mirror.rig.disks
+    mirror.must(Verb.ADD, d2)
+    for disk in (d0, d1):
+        disk.write((IMAGE_BYTES, bytes(SIZE_BYTES)))
+    refused = rig.run("a", Verb.GROW, size_max=True)
+    assert refused.code == Code.CONFLICT and f"mdcadm r --remove {d2.path} " in f"{refused.text} "
+    mirror.must(Verb.REMOVE, d2)
+    mirror.must(Verb.GROW, size_max=True)
+    assert rig.size_bytes("b") == 2 * SIZE_BYTES

@@ -1,0 +1,127 @@
+"""Health from samples: requests, reads of members, latencies, and single points of failure."""
+
+from dataclasses import replace
+
+import pytest
+
+from mdcluster.control.arrays import Health, Waiting
+from mdcluster.md.activity import Activity, RequestCounts
+from mdcluster.md.io_counters import IoCounters
+from mdcluster.requests.evidence import FORGET_MS, QUIET_MS, STALL_MS, ArrayEvidence, Probe
+from mdcluster.requests.health import Assessment
+from mdcluster.requests.latency import CONFIRM_SAMPLES, MemberLatencies
+from mdcluster.requests.waits import with_cures
+from tests.unit.requests import kit
+
+STATE = kit.mirror()
+A, B = (member.device for member in STATE.members)
+
+
+class Node:
+    def __init__(self, runs=True):
+        self.evidence, self.now_ms, self.runs = ArrayEvidence(), 0, runs
+
+    def after(self, ms, *, unread=(), back=(), refuses="", **counts):
+        """The causes after one more sample."""
+        self.now_ms += ms
+        probes = {device: Probe("gone" * (device in unread)) for device in (A, B)}
+        activity = Activity(RequestCounts(**counts), {A: IoCounters(), B: IoCounters()}, refuses)
+        self.evidence.sample(STATE, probes, activity if self.runs else None, self.now_ms)
+        self.waits = [*map(with_cures, self.evidence.waits(STATE, "a", back))]
+        return [wait.cause for wait in self.waits]
+
+
+def test_a_failure_counts_until_requests_succeed_again():
+    node = Node()
+    assert node.after(1000, completed=[1, 0], failed=1) == ["requests"]
+    assert node.after(QUIET_MS, completed=[1, 0], failed=1) == ["requests"]
+    assert node.after(1000, completed=[9, 0], failed=2) == ["requests"]
+    assert node.after(QUIET_MS - 1, completed=[10, 0], failed=2) == ["requests"]
+    assert node.after(1, completed=[10, 0], failed=2) == []
+
+
+def test_the_failure_of_an_idle_array_is_forgotten_but_not_a_driver_that_refuses():
+    node = Node()
+    node.after(1000, completed=[1, 0], failed=1)
+    assert node.after(FORGET_MS, completed=[1, 0], failed=1) == []
+    assert node.after(FORGET_MS, completed=[1, 0], failed=1, refuses="broken") == ["requests"]
+
+
+def test_writes_stall_although_reads_go_on():
+    node = Node()
+    assert node.after(10 * STALL_MS, in_flight=[1, 1]) == []
+    assert node.after(STALL_MS, completed=[5, 0], in_flight=[1, 1]) == ["requests"]
+    assert node.after(STALL_MS, completed=[6, 1], in_flight=[1, 1]) == []
+
+
+@pytest.mark.parametrize(
+    ("runs", "unread", "causes"),
+    [(True, [A], ["member"]), (True, [A, B], ["path"] * 2), (False, [A, B], ["member"] * 2)],
+)
+def test_a_member_counts_as_unread_from_the_second_miss_to_the_next_read(runs, unread, causes):
+    node = Node(runs)
+    assert node.after(1000, unread=unread) == []
+    assert node.after(1000, unread=unread) == causes
+    assert bool(node.waits[0].cures) == (len(unread) == 1)  # nobody can fail a last copy
+    assert node.after(1000) == []
+
+
+def test_a_last_copy_that_is_back_needs_a_restart():
+    node = Node()
+    for _ in range(2):
+        node.after(1000, unread=[A, B], back=[A])
+    restart = f"mdcadm --stop {STATE.name}, then mdcadm --assemble {STATE.name}"
+    assert [[*map(str, wait.cures)] for wait in node.waits] == [[restart], []]
+
+
+@pytest.mark.parametrize(
+    ("usual", "now", "slow"),
+    [
+        ((0.3, 0.3), (40, 0.4), [A]),
+        ((0.3, 0.3), (5, 0.3), []),  # too little to matter
+        ((0.3, 0.3), (60, 40), []),  # load
+        ((30, 0.3), (35, 0.3), []),  # a far site
+        ((30, 1), (150, 4), []),  # a far site under load
+        ((30, 0.3), (30, 25), [B]),  # the near one, although it is still the faster
+    ],
+)
+def test_slow_is_against_the_past_and_the_mirror(usual, now, slow):
+    latencies = MemberLatencies()
+    for figures, samples, found in (
+        (usual, 20, []),
+        (now, CONFIRM_SAMPLES - 1, []),
+        (now, 1000, slow),
+        (usual, CONFIRM_SAMPLES, []),
+    ):
+        for _ in range(samples):
+            latencies.sample(dict(zip((A, B), figures, strict=True)), ())
+        assert list(latencies.slow()) == found
+
+
+def at_sites(*sites):
+    members = (replace(m, site=site) for m, site in zip(STATE.members, sites, strict=True))
+    return replace(STATE, members=tuple(members))
+
+
+@pytest.mark.parametrize(
+    ("state", "words"),
+    [
+        (at_sites("east", "west"), ""),
+        (at_sites("east", "east"), "site east has every copy"),
+        (replace(STATE, raid_disks=1, members=STATE.members[:1]), "has no mirror"),
+        (replace(STATE, suspect=((8, 16),), paused_s=1), "may lack these sectors: 8-15"),
+    ],
+)
+def test_an_array_with_all_its_members_can_lack_redundancy(state, words):
+    found = Assessment(kit.view(state), (), {}).of_array(state)
+    assert found.health is (Health.DEGRADED if words else Health.HEALTHY)
+    assert all(words in problem.reason and problem.cures for problem in found.problems)
+
+
+def test_failing_requests_block_their_node_and_come_after_their_cause():
+    requests = Waiting(STATE.name, "fail", 0, "requests", ("a",))
+    path = Waiting(STATE.name, "gone", 0, "path", (A,))
+    here = Assessment(kit.view(STATE), (requests, path), {}).of_array(STATE)
+    assert (here.health, here.problems) == (Health.BLOCKED, (path, requests))
+    elsewhere = Assessment(kit.view(STATE), (), {"b": (requests,)}).of_array(STATE)
+    assert elsewhere.health is Health.DEGRADED

@@ -1,0 +1,93 @@
+"""An administrator who knows nothing, and runs the first cure that `--why` or a refusal prints."""
+
+import json
+import subprocess
+import sys
+import time
+from collections import Counter
+
+from mdcluster.control.shape import build
+from mdcluster.control.verbs import NoArgs, Verb
+from mdcluster.core.cures import DEVICE, Cure
+from tests.walk.copies.disks import BLOCKS
+from tests.walk.copies.health import exit_codes
+from tests.walk.report import Violation
+
+LIMIT_S = 60.0
+LOOK_S = 0.3
+TRIES_MAX = 3
+"""A cure may meet a change of the state, or a refusal that says to try again."""
+
+
+class Administrator:
+    """new_disk: returns an empty disk that is no member."""
+
+    def __init__(self, rig, new_disk):
+        self._rig, self._new_disk = rig, new_disk
+        self._tries = Counter()
+
+    def restore_health(self):
+        """Until every node exits with 0. False if only a cure that loses data is left."""
+        rig, end_s, before = self._rig, time.monotonic() + LIMIT_S, None
+        while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
+            problems = self._problems()
+            if time.monotonic() > end_s:
+                raise Violation(f"no cure: {problems}")
+            self._act_as_application(problems)
+            cure = next((wait.cures[0] for wait in problems if wait.cures), None)
+            if cure and cure == before:  # it has lasted
+                if cure.risky:
+                    return False
+                self.follow(cure)
+                cure = None
+            before = cure
+            time.sleep(LOOK_S)
+        rig.report.count("cured")
+        return True
+
+    def _problems(self):
+        """The worst first. `--why` also scans the disks, on which the cures depend."""
+        admin, node = self._rig.admin, self._rig.nodes.awake[0]
+        admin.query(node, Verb.WHY, NoArgs())
+        status = admin.status(node)
+        return status.problems if status else ()
+
+    def _act_as_application(self, problems):
+        """Two problems end by I/O, which no command does."""
+        rig, causes = self._rig, {wait.cause for wait in problems}
+        detail = rig.detail()
+        if "unreadable" in causes:
+            for node in detail.running[:1]:
+                rig.write(node, rig.listed())
+        for node in detail.running if "requests" in causes else ():
+            rig.write(node, [BLOCKS // 2 - 1])
+
+    def follow(self, cure):
+        rig = self._rig
+        members = tuple((m.uuid, m.state) for m in rig.detail().members)
+        self._tries[cure, members] += 1
+        if self._tries[cure, members] > TRIES_MAX:
+            raise Violation(f"bad cure: {cure} has changed nothing, {TRIES_MAX} times")
+        rig.report.count("cures run")
+        disk = any(DEVICE in command for command in cure.commands) and self._new_disk()
+        for command in cure.commands:
+            words = [str(disk.path) if word == DEVICE else word for word in command]
+            if refusal := self._run(cure.node or rig.nodes.awake[0], words):
+                cures = [build(Cure, one, "cure") for one in refusal.get("cures", ())]
+                if cures and not cures[0].risky:
+                    self.follow(cures[0])
+                else:
+                    time.sleep(1)
+                return
+
+    def _run(self, node, words):
+        """The refusal, if any."""
+        rig = self._rig
+        command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:], "--json"]
+        command.append(f"--socket={rig.nodes[node].socket}")
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+        rig.report.log(rig.admin.brief(f"{node}: {' '.join(words)} -> {ran.stderr.strip()}"))
+        if not ran.stdout:
+            raise Violation(f"bad cure: {' '.join(words)}: {ran.stderr}")
+        results = json.loads(ran.stdout).get("results", ())
+        return next((one for one in results if one["state"] == "refused"), None)

@@ -1,0 +1,67 @@
+"""The health tests against the truth: what works, and which disks are there."""
+
+from mdcluster.control.arrays import ArrayDetail, MemberWord
+from mdcluster.control.verbs import ArrayArgs, Verb
+from mdcluster.tools.detail import test_code as detail_code
+from mdcluster.tools.health import CODES
+from tests.walk.copies.disks import BLOCKS
+from tests.walk.report import Violation
+
+NOTICE_S = 10.0
+"""Evidence takes two or three seconds, and the machine may be slow."""
+
+
+def exit_codes(rig, node):
+    """Of `--detail --test` and `--cluster --test`."""
+    detail = rig.admin.query(node, Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail)
+    status = rig.admin.status(node)
+    return (
+        detail_code(detail) if isinstance(detail, ArrayDetail) else 4,
+        CODES[status.health] if status else 4,
+    )
+
+
+def check_health(rig, rng, *, writes=False):
+    """Exit code 0 promises working I/O and redundancy. Failing I/O must give 2 on its node."""
+    block, last = rng.randrange(BLOCKS // 2), [""]
+
+    def reports_are_true():
+        last[0] = _false_report(rig, block, writes)
+        return not last[0]
+
+    if not rig.within(NOTICE_S, reports_are_true):
+        raise Violation(f"false health: {last[0]}")
+    rig.report.count("checks of health")
+
+
+def _false_report(rig, block, writes):
+    if (detail := rig.detail()) is None:
+        return ""
+    runners = [node for node in detail.running if node in rig.nodes.awake]
+    users = runners if detail.state != "inactive" else []
+    failing = [node for node in users if not _io_works(rig, node, block, writes)]
+    fault = f"I/O fails on {failing}" if failing else _weakness(rig, detail, runners)
+    for node in rig.nodes.awake if fault else ():
+        codes = exit_codes(rig, node)
+        if 0 in codes or (node in failing and codes != (2, 2)):
+            return f"{fault}, but the tests on {node} exit with {codes}"
+    rig.report.counts["faults reported"] += bool(fault)
+    return ""
+
+
+def _io_works(rig, node, block, writes):
+    reads = [data for _, data in rig.read(node, [block], times=2)]
+    return reads and None not in reads and (not writes or rig.write(node, [block]))
+
+
+def _weakness(rig, detail, runners):
+    """Why the loss of one member could lose data. Nobody can know of an untouched bad sector."""
+    in_sync = rig.members(detail, MemberWord.IN_SYNC)
+    if len(in_sync) < 2:
+        return f"only {in_sync} is in sync"
+    for disk in in_sync:
+        if disk.damaged or disk.is_unplugged:
+            return f"{disk} is overwritten or unplugged"
+        if cut_off := [n for n in {*runners, rig.writer()} if rig.has_lost_path(n, disk)]:
+            return f"{cut_off} cannot reach {disk}"
+    return ""
