@@ -37,6 +37,8 @@ UNREADABLE_SLOT = (
     "resynced; check that disk"
 )
 """What either driver logs: see `MdDriver.merge_bits`."""
+LAST_COPY_GONE = "{} has the last copy of some data, and is gone; see mdcadm --why"
+"""Why neither driver takes a new member then: it could not apply that commit, nor any later."""
 
 
 class DriverError(MdclusterError):

@@ -126,6 +126,14 @@ class MemberIo:
         )
 
     @property
+    def is_gone(self) -> bool:
+        """Whether the host has lost the device. It can return only as a new one."""
+        folder, number = self.identity
+        if folder:
+            return not os.fstat(self._fd).st_nlink
+        return not os.path.exists(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}")
+
+    @property
     def counters(self) -> IoCounters:
         return self._queue.counters
 

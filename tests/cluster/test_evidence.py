@@ -33,6 +33,7 @@ def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     assert rig.detail().state != "clean"
     assert "images/d0" in rig.admin.status("a").problems[0].reason
     mirror.fault("back", lambda: d0.plug_in("other"))
+    assert "is gone" in rig.run("a", Verb.READD, device=str(d1.path)).text  # it would never end
     assert Administrator(rig, mirror.new_disk).restore_health()
     assert d0 in mirror.intact()
 

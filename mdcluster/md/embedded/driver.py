@@ -19,6 +19,7 @@ from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt, Member, M
 from mdcluster.core.ranges import Ranges
 from mdcluster.md.activity import Activity, RequestCounts
 from mdcluster.md.driver import (
+    LAST_COPY_GONE,
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
@@ -329,7 +330,10 @@ class EmbeddedDriver:
             raise
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        for member in self._of(array).array.members:
+        members = self._of(array).array.members
+        for member in members:
+            if members.is_last_good(member) and member.io.is_gone:
+                return LAST_COPY_GONE.format(member.io.path)
             if reshape and member.faulty and member.io.writes_in_flight:
                 return f"a write to {member.io.path} has not returned yet"
         return ""

@@ -32,6 +32,7 @@ from mdcluster.core.rules.bad_sectors import span_of
 from mdcluster.core.rules.crash_repair import is_repairing
 from mdcluster.md.activity import Activity, RequestCounts
 from mdcluster.md.driver import (
+    LAST_COPY_GONE,
     ArrayBusyError,
     ArrayStatus,
     BadSectorEvents,
@@ -503,6 +504,9 @@ class KernelDriver:
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
         target = self._of(array).array
+        for member in [*target.table.members.values()]:
+            if target.table.is_last_good(member) and member.is_gone:
+                return LAST_COPY_GONE.format(member.path)
         if target.md.is_old_md and not reshape:
             return ""
         key = f"members of {target.md.dir.name}"  # what is done to the array need not wait for this

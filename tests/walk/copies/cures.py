@@ -85,7 +85,12 @@ class Administrator:
         rig = self._rig
         command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:], "--json"]
         command.append(f"--socket={rig.nodes[node].socket}")
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
+        try:
+            ran = subprocess.run(
+                command, capture_output=True, text=True, timeout=LIMIT_S, check=False
+            )
+        except subprocess.TimeoutExpired as late:
+            raise Violation(f"bad cure: {' '.join(words)} hangs: {late.stderr}") from None
         rig.report.log(rig.admin.brief(f"{node}: {' '.join(words)} -> {ran.stderr.strip()}"))
         if not ran.stdout:
             raise Violation(f"bad cure: {' '.join(words)}: {ran.stderr}")
