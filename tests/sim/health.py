@@ -4,6 +4,7 @@ from mdcluster.control.arrays import Health
 from mdcluster.core.rules.geometry import array_size_sectors
 from mdcluster.requests import views
 from mdcluster.requests.health import Assessment
+from tests.sim.layout import layout_of
 
 GRACE_US = 1_500_000
 """How long writes may wait unreported: shorter waits are part of normal operation."""
@@ -43,10 +44,17 @@ class HealthCheck:
                 world.check.fail(f"(12) writes to {uuid} wait on {host.name}: {found}")
 
     def settled(self, state):
-        """Without faults, only a missing member or sector is a problem."""
+        """Without faults, an array is healthy unless it lacks a sector or redundancy."""
         # A range stays listed behind the end of a shrunk array, where nobody can read it.
         lost = any(lo < array_size_sectors(state) for lo, _ in state.unreadable)
-        expected = Health.DEGRADED if state.degraded or lost else Health.HEALTHY
+        lacks = state.degraded or lost or state.suspect or _has_single_point_of_failure(state)
+        expected = Health.DEGRADED if lacks else Health.HEALTHY
         for host in (h for h in self._world.hosts if h.up and state.uuid in h.md.arrays):
             if not host.spectator and (found := condition(host, state.uuid)).health != expected:
                 self._world.check.fail(f"(12) {host.name} serves {state.uuid}, but says {found}")
+
+
+def _has_single_point_of_failure(state):
+    """Some block has all its copies on one member, or at one site."""
+    places = {m.role: m.site or m.device for m in state.in_sync}
+    return any(len({places[role] for role in roles}) < 2 for roles in layout_of(state).groups)

@@ -51,7 +51,7 @@ AREAS = {
         "test_adoption.py::test_there_and_back[6.1]",
     ),
     "reports": Area(
-        "other_eyes mdstat spectator",
+        "other_eyes mdstat spectator health",
         "test_other_eyes.py::test_all_words_agree[6.1-0]",
     ),
     "host": Area(
