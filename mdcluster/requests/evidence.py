@@ -3,7 +3,7 @@
 The rules know no causes: a request has failed or stalled, or a member was not read.
 """
 
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -142,6 +142,15 @@ class ArrayEvidence:
         for device, figures in self._latencies.slow().items():
             text = f"{device} is slow on {node}: {figures}"
             yield Waiting(state.name, text, 0, Cause.SLOW, (node, device))
+
+
+def with_evidence(waits: Sequence[Waiting], lacks: Sequence[Waiting]) -> tuple[Waiting, ...]:
+    """One entry for each cause. The core knows best why a node misses a member, but only the
+    evidence knows whether a last copy has returned."""
+    paths = {wait.key for wait in lacks if wait.cause == Cause.PATH}
+    kept = [wait for wait in waits if wait.key not in paths]
+    told = {wait.key for wait in kept}
+    return (*kept, *(wait for wait in lacks if wait.key not in told))
 
 
 def _without_last_copy(state: ArrayState, *, is_back: bool) -> str:

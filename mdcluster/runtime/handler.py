@@ -64,6 +64,7 @@ from mdcluster.requests import RequestError, Requests, Wish, health, plan, views
 from mdcluster.requests.build import KEYWORDS
 from mdcluster.requests.caches import with_caches
 from mdcluster.requests.differences import Names
+from mdcluster.requests.evidence import with_evidence
 from mdcluster.requests.exclusive import deactivation_note
 from mdcluster.requests.mdstat_rows import MdstatRows
 from mdcluster.requests.names import find_array, find_snapshot, shown, with_paths
@@ -313,10 +314,7 @@ class Handler:
             gates = gate_waits(around.driver, states, view.name)
             found = found._replace(waiting=(*found.waiting, *gates))
         if around.evidence and (lacks := tuple(around.evidence.waiting(states, view.name))):
-            # The measurement knows whether the disk has returned, so it replaces an equal wait.
-            keys = {wait.key for wait in lacks}
-            others = (wait for wait in found.waiting if wait.key not in keys)
-            found = found._replace(waiting=(*others, *lacks))
+            found = found._replace(waiting=with_evidence(found.waiting, lacks))
         places = states, around.registry.paths, around.registry.former_paths
         reasons = {text: with_paths(text, *places) for text in {w.reason for w in found.waiting}}
         told = tuple(w._replace(reason=reasons[w.reason]) for w in found.waiting)

@@ -7,7 +7,14 @@ import pytest
 from mdcluster.control.arrays import Health, Waiting
 from mdcluster.md.activity import Activity, RequestCounts
 from mdcluster.md.io_counters import IoCounters
-from mdcluster.requests.evidence import FORGET_MS, QUIET_MS, STALL_MS, ArrayEvidence, Probe
+from mdcluster.requests.evidence import (
+    FORGET_MS,
+    QUIET_MS,
+    STALL_MS,
+    ArrayEvidence,
+    Probe,
+    with_evidence,
+)
 from mdcluster.requests.health import Assessment
 from mdcluster.requests.latency import CONFIRM_SAMPLES, MemberLatencies
 from mdcluster.requests.waits import with_cures
@@ -125,3 +132,12 @@ def test_failing_requests_block_their_node_and_come_after_their_cause():
     assert (here.health, here.problems) == (Health.BLOCKED, (path, requests))
     elsewhere = Assessment(kit.view(STATE), (), {"b": (requests,)}).of_array(STATE)
     assert elsewhere.health is Health.DEGRADED
+
+
+def test_the_better_informed_of_two_equal_waits_is_shown():
+    member, path = (
+        Waiting("r", "core", 0, "member", ("a", A)),
+        Waiting("r", "gate", 0, "path", (B,)),
+    )
+    lacks = [wait._replace(reason="evidence") for wait in (member, path)]
+    assert [wait.reason for wait in with_evidence((member, path), lacks)] == ["core", "evidence"]
