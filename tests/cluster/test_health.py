@@ -54,9 +54,14 @@ class Admin:
 
     def cure(self, node, cause=""):
         """Run the first cure that --why prints, for this cause or for any."""
-        waits = [wait for wait in self.waits(node) if cause in ("", wait["cause"])]
-        cures = [cure for wait in waits for cure in wait["cures"]]
-        assert cures, waits
+        cures = []
+
+        def is_printed():
+            waits = [wait for wait in self.waits(node) if cause in ("", wait["cause"])]
+            cures.extend(cure for wait in waits for cure in wait["cures"])
+            return bool(cures)
+
+        self.cluster.until(is_printed, f"{node} prints a cure")
         for command in cures[0]["commands"]:
             self(cures[0]["node"] or node, *command[1:])
 
