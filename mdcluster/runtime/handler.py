@@ -10,6 +10,7 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final, Protocol
 from uuid import uuid4
 
@@ -48,6 +49,7 @@ from mdcluster.core.model import (
     MarkMembers,
     NodeId,
     SetBitmap,
+    SetSize,
     Stamp,
     StartArray,
 )
@@ -591,16 +593,29 @@ class Handler:
         return snapshots and await snapshots.after(verb, args, lambda: self._is_settled(proposal))
 
     async def _follow_up(self, wish: Wish, was_stopped: set[ArrayId]) -> None:
-        """Wait for the second commit: this node joins the array, or a new bitmap is trusted."""
+        """Wait for the second commit: this node joins the array, a new bitmap is trusted, or every
+        node shows a new size."""
         change, me = wish.change, self._brief().me
         if isinstance(change, SetBitmap):
             await self._reaches(change.array, lambda state: state.trusts_bitmap == change.on)
+        elif isinstance(change, SetSize):
+            if not await self._reaches(change.array, partial(self._has_size_everywhere, change)):
+                cause = f"not every node shows the new size of {self._array(change.array).name} yet"
+                raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
         elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
             joined = await self._reaches(change.array, lambda state: me in state.running)
             if change.node and not joined:
                 cause = f"{self._array(change.array).name} does not run on this node yet"
                 hint = "it will start when it can: see mdcadm --why, or cancel with --stop --local"
                 raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
+
+    def _has_size_everywhere(self, change: SetSize, state: ArrayState) -> bool:
+        """The writer releases a commit once every node has applied it."""
+        view = self._brief()
+        released, applied = dict(view.released).get(state.uuid, ZERO), dict(view.applied)
+        is_everywhere = not state.running or released >= applied.get(state.uuid, ZERO)
+        has_size = state.size_sectors == change.size_sectors and state.former_sectors is None
+        return has_size and is_everywhere
 
     async def _reaches(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
         """Whether the state applied on this node gets there within FOLLOW_UP_S."""
