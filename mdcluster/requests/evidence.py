@@ -117,6 +117,10 @@ class ArrayEvidence:
         return bool(self._misses or self._requests.problem)
 
     @property
+    def has_waits(self) -> bool:
+        return self.is_lacking or bool(self._latencies.slow())
+
+    @property
     def misses_members(self) -> bool:
         return any(count > MISSES_MAX for count, _ in self._misses.values())
 

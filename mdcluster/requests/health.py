@@ -9,7 +9,6 @@ from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NodeId
 from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
-from mdcluster.core.rules.geometry import redundant_everywhere
 from mdcluster.core.rules.sites import indispensable_sites
 from mdcluster.core.rules.unowned import is_unowned
 from mdcluster.core.view import NodeView
@@ -201,7 +200,7 @@ def _single_point_of_failure(
     if state.degraded:
         text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
         ends = _until_in_sync(state, level, absent)
-    elif not redundant_everywhere(state):
+    elif state.raid_disks == 1:
         text = "has no mirror"
         cure = mdcadm("--grow", name, "--raid-devices=2", "--add", DEVICE)
         ends = Hint("you run ", cure)

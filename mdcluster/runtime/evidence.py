@@ -30,6 +30,7 @@ class Evidence:
         self._registry = registry
         self._state_of = state_of
         self._arrays: dict[ArrayId, ArrayEvidence] = {}
+        self._notable: dict[ArrayId, ArrayEvidence] = {}  # so that a look costs nothing per array
         self._missing = asyncio.Event()
 
     def polled(self, array: ArrayId, probes: Mapping[DeviceId, Probe]) -> None:
@@ -38,28 +39,32 @@ class Evidence:
         activity = None
         with suppress(DriverError):  # the array does not run here
             activity = self._sampled.activity(array) if self._sampled else None
-        if array not in self._arrays:
-            self._arrays[array] = ArrayEvidence()
-        self._arrays[array].sample(state, probes, activity, boottime_ms())
-        if self._arrays[array].misses_members:
+        one = self._arrays[array] = self._arrays.get(array) or ArrayEvidence()
+        one.sample(state, probes, activity, boottime_ms())
+        self._notable.pop(array, None)
+        if one.has_waits:
+            self._notable[array] = one
+        if one.misses_members:
             self._missing.set()
 
     def keep_only(self, arrays: Collection[ArrayId]) -> None:
-        self._arrays = {array: one for array, one in self._arrays.items() if array in arrays}
+        for array in self._arrays.keys() - arrays:
+            del self._arrays[array]
+            self._notable.pop(array, None)
 
     def lacking(self) -> list[ArrayId]:
-        return [array for array, one in self._arrays.items() if one.is_lacking]
+        return [array for array, one in self._notable.items() if one.is_lacking]
 
     def waiting(self, states: Iterable[ArrayState], node: str) -> Iterator[Waiting]:
-        for state in states:
-            if one := self._arrays.get(state.uuid):
+        for state in states if self._notable else ():
+            if one := self._notable.get(state.uuid):
                 yield from one.waits(state, node, self._registry.returned)
 
     async def rescan(self) -> None:
         """Look for unreadable members under other names, until cancelled."""
         while await self._missing.wait():
             pause_s = RESCAN_MIN_S
-            while any(one.misses_members for one in self._arrays.values()):
+            while any(one.misses_members for one in self._notable.values()):
                 await self._registry.refresh()
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RESCAN_MAX_S)

@@ -139,14 +139,6 @@ def redundant(state: ArrayState) -> bool:
     )
 
 
-def redundant_everywhere(state: ArrayState) -> bool:
-    """Whether all data has two copies in sync."""
-    held = frozenset(m.role for m in state.in_sync)
-    return all(
-        len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
-    )
-
-
 def shares_last_copy(state: ArrayState) -> bool:
     """Whether a member has the last copy of some data, and mirrors other data.
 
