@@ -5,12 +5,14 @@ import time
 
 import pytest
 
-from mdcluster.control.verbs import Verb
+from mdcluster.control.checkup import Checkup
+from mdcluster.control.verbs import CheckupArgs, Verb
+from mdcluster.core.cures import DEVICE, mdcadm
 from mdcluster.core.reasons import Code
 from tests.cluster.test_good_copies import mirror  # noqa: F401
 from tests.walk.admin import DONE
 from tests.walk.copies.cures import Administrator
-from tests.walk.copies.disks import IMAGE_BYTES, SIZE_BYTES
+from tests.walk.copies.disks import DATA_OFFSET_BYTES, IMAGE_BYTES, SIZE_BYTES
 from tests.walk.copies.health import check_health, exit_codes
 from tests.walk.settle import has_leases
 
@@ -104,3 +106,35 @@ def test_growing_names_a_small_spare_and_how_to_go_on(mirror):
     mirror.must(Verb.REMOVE, d2)
     mirror.must(Verb.GROW, size_max=True)
     assert rig.size_bytes("b") == 2 * SIZE_BYTES
+
+
+@extended
+def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
+    rig, d1 = mirror.rig, mirror.rig.disks[1]
+    mirror.must(Verb.FAIL, d1)
+    mirror.must(Verb.REMOVE, d1)
+    mirror.must(Verb.GROW, raid_disks=1, force=True)
+    until_all_exit_with(rig, (1, 1))
+    assert Administrator(rig, mirror.new_disk).restore_health()
+    assert len(mirror.intact()) == 2
+
+
+@extended
+def test_the_doctor_warns_of_mismatches_and_a_dead_spare(mirror):
+    rig, (_, d1, d2, *_) = mirror.rig, mirror.rig.disks
+
+    def findings():
+        checkup = rig.admin.query("a", Verb.CHECKUP, CheckupArgs("a"), Checkup)
+        return "\n".join(one.text for one in getattr(checkup, "findings", ()))
+
+    mirror.must(Verb.ADD, d2)
+    mirror.must(Verb.FAIL, d2)
+    d1.write((DATA_OFFSET_BYTES, b"differs"))  # The model has no block there.
+    mirror.must(Verb.ACTION, action="check")
+    warnings = "its copies differ", "member 2 is faulty, so it is no spare"
+    rig.until("both are named", lambda: all(words in findings() for words in warnings))
+    administrator = Administrator(rig, mirror.new_disk)
+    administrator.follow(mdcadm("--action=repair", "r"))
+    mirror.settle()
+    administrator.follow(mdcadm("r", "--remove", "2", "--add", DEVICE))
+    rig.until("both have ended", lambda: not any(words in findings() for words in warnings))
