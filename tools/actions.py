@@ -280,15 +280,12 @@ class Changer:
         )
         reply = self._send(Verb.ASSEMBLE, args)
         self._done(Verb.ASSEMBLE, reply, self._started(array, reply), array=array)
-        if reply.data is not None and not self._dry_run:
-            self._tell_if_elsewhere(_started_of(reply, Verb.ASSEMBLE))
 
-    def _tell_if_elsewhere(self, started: Started) -> None:
-        """It runs where its members are; whoever asked may sit where one is missing."""
-        here = self._status().node
-        if here not in started.running:
-            device = device_of(started.name)
-            self._output.say(f"{device} is not running on this node ({here}) yet; see --why")
+    def _tell_where_absent(self, started: Started, result: dict[str, object]) -> None:
+        """An array starts on the nodes that answer and find its members. The others join later."""
+        if started.pending:
+            result["pending"], nodes = started.pending, ", ".join(started.pending)
+            self._output.say(f"{device_of(started.name)} is not running on {nodes} yet; see --why")
 
     def _started(self, array: str, reply: Reply) -> str:
         return f"{device_of(array)} started" if self._dry_run else started_text(array, reply)
@@ -554,9 +551,10 @@ class Changer:
         tells_loss = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW)
         if reply.text not in text and (tells_loss or self._command.verbosity > 0):
             self._output.say(reply.text)
-        if verb is Verb.CREATE and reply.data is not None:
-            started = _started_of(reply, Verb.CREATE)
-            if started.nbd_uri:
+        if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:
+            started = _started_of(reply, verb)
+            self._tell_where_absent(started, result)
+            if verb is Verb.CREATE and started.nbd_uri:
                 result["nbd_uri"] = started.nbd_uri
                 self._output.say(f"NBD address on this node: {started.nbd_uri}")
 

@@ -272,3 +272,4 @@ class Started(NamedTuple):
     spare_disks: int = 0
     rebuilding_disks: int = 0
     nbd_uri: str = ""  # as in ArrayDetail
+    pending: tuple[str, ...] = ()  # nodes that are meant to run it, and do not yet

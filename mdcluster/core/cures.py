@@ -59,6 +59,11 @@ def to_start(name: str, *, exclusive: bool) -> tuple[str, str]:
     return "--activate" if exclusive else "--assemble", name
 
 
+def to_stop(name: str) -> tuple[str, str, str]:
+    """The arguments that stop an array everywhere, whatever `[policy] stop` says."""
+    return "--stop", name, "--all-nodes"
+
+
 def cures_of(text: str) -> tuple[Cure, ...]:
     """Of a `Hint` or a `Reason`; other strings have none."""
     return getattr(text, "cures", ())

@@ -18,6 +18,7 @@ from mdcluster.core.reasons import Code, reason_of
 from mdcluster.core.rules.arrays import free_slots, if_last_copy_is_lost
 from mdcluster.core.rules.capacity import voter_problem
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.hints import give_up
 from mdcluster.core.rules.sites import misfit
 from mdcluster.core.rules.snapshots import free_roles
 from mdcluster.core.rules.unowned import is_sync_due
@@ -360,7 +361,7 @@ def _misses(state: ArrayState, name: str, missing: Missing) -> Iterator[Wait]:
         elif not survives_without(state, *found):
             ends = Hint(
                 "the node can access enough members; if they are permanently lost, run ",
-                mdcadm("--stop", state.name, risky=True).then("--forget", state.name),
+                give_up(state.name),
             )
         text = f"{name} is missing {device}: {missing[device]}"
         yield Wait(state.uuid, Cause.MEMBER, text, (name, device), ends)

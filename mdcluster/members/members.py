@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from mdcluster.blockdev import duplicate_advice
+from mdcluster.core.cures import DEVICE, Hint, mdcadm
 from mdcluster.core.model import (
     CLUSTER_KEY,
     ZERO,
@@ -808,9 +809,10 @@ def _overwritten(seen: Look, arrays: Sequence[ArrayState]) -> str:
     assert seen.overwritten is not None
     array, device = seen.overwritten
     name = next((state.name for state in arrays if state.member(device)), array)
-    return (
-        f"the superblock on {seen.path} was overwritten; mdcadm --assemble --force {name}, "
-        "followed by all members, recovers it from an intact one, or accepts a last copy"
+    return Hint(
+        f"the superblock on {seen.path} was overwritten; ",
+        mdcadm("--assemble", "--force", name, DEVICE, risky=True),
+        ", with every member as DEVICE, recovers it from an intact one, or accepts a last copy",
     )
 
 

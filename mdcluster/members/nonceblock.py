@@ -55,7 +55,7 @@ def plain_problem(nonce: Nonce | None, used_since: bool) -> str:
     if nonce is None:
         return (
             "it has the superblock of a plain md array: it was released, or restored from an old "
-            "copy; --remove it, then --add it"
+            "copy"
         )
     if not used_since:
         return ""

@@ -7,11 +7,12 @@ if the operation is abandoned.
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
 
-from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NewMember
+from mdcluster.core.cures import Hint, mdcadm
+from mdcluster.core.model import ArrayId, ArrayState, DeviceId, NewMember
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.creation import erase_problem
+from mdcluster.core.rules.hints import already_member, set_free
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.errors import MembersError
 from mdcluster.members.look import Hold, Identity, Look, hold, look
@@ -34,9 +35,6 @@ from mdcluster.metadata.superblock import (
     SECTOR,
     md_uuid,
 )
-
-_IF_UNWANTED: Final = "that array is stopped; to destroy it, --zero-superblock its members first"
-_IF_ADOPTED: Final = "leave it to that cluster, and --remove it from array {} here"
 
 Check = Callable[[], None]
 
@@ -78,11 +76,10 @@ def objection(
             in_use = state.member(member.device) in state.writable
             restored = force and in_use and seen.overwritten == (array, member.device)
             problem = _too_small(member, seen) or (
-                "" if restored else _exchanged(array, member, seen)
+                "" if restored else _exchanged(state, member, seen)
             )
             if seen.other_cluster:
-                hint = _IF_ADOPTED.format(state.name)
-                problem = adopted_reason(member.path, seen.other_cluster, hint)
+                problem = _adopted(state, member.device, member.path, seen)
         else:
             problem = _too_small(member, seen) or _taken(member, seen, state, known)
             doubts.append(_doubt(array, member, seen, state))
@@ -101,15 +98,22 @@ def _too_small(member: NewMember, seen: Look) -> str:
     return f"{member.path} is too small: {seen.size_bytes // 1024}K, {missing}K are missing"
 
 
-def _exchanged(array: ArrayId, member: NewMember, seen: Look) -> str:
+def _adopted(state: ArrayState, device: DeviceId, path: str, seen: Look) -> Reason:
+    hint = Hint("leave it to that cluster, and run ", mdcadm(state.name, "--remove", device))
+    return adopted_reason(path, seen.other_cluster, hint)
+
+
+def _exchanged(state: ArrayState, member: NewMember, seen: Look) -> str:
     """Of a re-add: it has to be the very member, with all that it had, unless mdadm has written
     to it."""
-    if (seen.array, seen.device) == (array, member.device) and not seen.lost_header:
-        return f"{member.path}: {seen.plain}" if seen.plain else ""
-    return (
-        f"{member.path} does not have that member's metadata: it was wiped or exchanged; "
-        "--remove the member, then --add this device"
-    )
+    cause = f"{member.path} does not have that member's metadata: it was wiped or exchanged"
+    if (seen.array, seen.device) == (state.uuid, member.device) and not seen.lost_header:
+        if not seen.plain:
+            return ""
+        cause = f"{member.path}: {seen.plain}"
+    removal = ("--remove", member.device) if state.member(member.device) else ()
+    cure = mdcadm(state.name, *removal, "--add", member.path)
+    return Hint(cause, "; to use it as a new member, run ", cure)
 
 
 def _taken(
@@ -124,20 +128,13 @@ def _taken(
                 return why
             continue
         if seen.other_cluster:
-            return adopted_reason(member.path, seen.other_cluster, _IF_ADOPTED.format(other.name))
+            return _adopted(other, present.device, member.path, seen)
         if other.snapshot is not None and other.is_split(present.device):
             return erase_problem(present.device, member.path, (other,))
         if other is state:
-            how = (
-                "; --re-add it, or --remove it first" if present.state is MemberState.FAULTY else ""
-            )
-            return Reason(
-                Code.CONFLICT, f"{member.path} is already a member ({present.state.words}){how}"
-            )
-        return (
-            f"{member.path} is a member of array {other.name} (it is {present.state.words}); "
-            + ("--fail and --remove it there first" if other.active else _IF_UNWANTED)
-        )
+            return Reason(Code.CONFLICT, already_member(other, present, member.path))
+        cause = f"{member.path} is a member of array {other.name} (it is {present.state.words})"
+        return Hint(cause, "; ", set_free(other, present))
     return ""
 
 

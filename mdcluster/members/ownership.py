@@ -10,7 +10,9 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
+from mdcluster.core.cures import Hint
 from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.rules.hints import give_up
 from mdcluster.gate import boottime_ms
 from mdcluster.members.errors import AdoptedError
 from mdcluster.members.look import Identity, Look, look
@@ -21,10 +23,15 @@ from mdcluster.metadata.scan import header_copies
 
 RECHECK_MS: Final = 250
 """How long a check covers the embedded driver's writes to a member."""
-OUTDATED_HINT: Final = (
-    "this cluster's copy of the array is outdated: use the other cluster, and --stop and --forget "
-    "the array here"
-)
+
+
+def outdated(name: str) -> Hint:
+    """The hint for an array that another cluster has adopted."""
+    text = "this cluster's copy of the array is outdated: use the other cluster, and here run "
+    return Hint(text, give_up(name))
+
+
+OUTDATED_HINT: Final = outdated("ARRAY")
 
 
 def other_cluster(seen: Look, cluster_uuid: str | None) -> str:

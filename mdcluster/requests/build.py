@@ -26,6 +26,7 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
 from mdcluster.core.model import (
     AddMember,
     AdoptArray,
@@ -57,9 +58,10 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.adoption import adoption_problem
-from mdcluster.core.rules.arrays import Refused, apply_change
+from mdcluster.core.rules.arrays import Refused, apply_change, if_last_copy_is_lost
 from mdcluster.core.rules.creation import erase_problem
 from mdcluster.core.rules.geometry import copies_of, survives_without
+from mdcluster.core.rules.hints import give_up, take_out
 from mdcluster.core.rules.statecheck import bitmap_problem
 from mdcluster.members.look import Look
 from mdcluster.members.nonces import objection
@@ -141,9 +143,8 @@ def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> 
         seen = look_at(name, looks)
         array, device = seen.overwritten or (seen.array, seen.device)
         if array is None or uuid_in(array) != uuid_in(state.uuid):
-            raise RequestError(
-                f"{shown(name)} is not a member of array {state.name}: {_whose(seen, arrays)}"
-            )
+            cause = f"{shown(name)} is not a member of array {state.name}"
+            raise RequestError(prefixed(cause, _whose(seen, arrays)))
         listed.add(device)
     if listed and not state.running and listed.isdisjoint(m.device for m in state.in_sync):
         raise RequestError(_only_outdated(state, args.devices))
@@ -158,9 +159,9 @@ def _only_outdated(state: ArrayState, devices: Sequence[str]) -> Reason:
     return Reason(
         Code.PREPARE_FAILED,
         f"cannot start {name} from {paths}, even with --force: no member in sync is named",
-        f"name the members in sync too (see mdcadm --detail {name}). If they are permanently "
-        f"lost, --stop and --forget {name}, then --adopt --force the member that failed last; "
-        "every write since its failure is lost",
+        Hint(
+            "run ", mdcadm("--assemble", name), ", which finds them; ", if_last_copy_is_lost(name)
+        ),
     )
 
 
@@ -171,26 +172,25 @@ def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Loo
     except RequestError as error:
         uuid = uuid_in(args.uuid or "")
         if named := next((s for s in arrays if uuid and uuid_in(s.uuid) == uuid), None):
-            raise RequestError(
-                Reason(
-                    Code.NOT_FOUND, f"{error}; {named.uuid} is called {named.name}{_by_name(named)}"
-                )
-            ) from None
+            text = Hint(f"{error}; {named.uuid} is called {named.name}", _by_name(named))
+            raise RequestError(Reason(Code.NOT_FOUND, text)) from None
         if not args.devices:
             raise
         name = args.devices[0]
-        text = f"{error}; {shown(name)}: {_whose(look_at(name, looks), arrays)}"
+        text = Hint(f"{error}; {shown(name)}: ", _whose(look_at(name, looks), arrays))
         raise RequestError(text) from None
 
 
 def _whose(seen: Look, arrays: Sequence[ArrayState]) -> str:
     """What it is a member of, and how that is started if it is of this cluster."""
     state = next((one for one in arrays if one.uuid == seen.array), None)
-    return f"{belongs_to(seen)}{_by_name(state) if state else ''}"
+    return Hint(belongs_to(seen), _by_name(state) if state else "")
 
 
 def _by_name(state: ArrayState) -> str:
-    return f"; start it by its name: mdcadm -A /dev/md/{state.name}"
+    return Hint(
+        "; start it by its name: ", mdcadm(*to_start(state.name, exclusive=state.exclusive))
+    )
 
 
 def adopted(args: AdoptArgs, change: AdoptArray, arrays: Sequence[ArrayState]) -> Wish:
@@ -318,7 +318,8 @@ def grow(
         )
     if args.raid_disks is None:
         if args.devices:
-            raise RequestError("--grow --size cannot add devices; run --add first")
+            hint = Hint("add them with ", mdcadm(state.name, "--add", *args.devices))
+            raise RequestError(Hint("a change of size cannot add devices; ", hint))
         return tuple(Wish(change, args.force) for change in resize(args, state, looks.values()))
     if len(set(args.devices)) != len(args.devices):
         raise RequestError("a device is named twice")
@@ -366,11 +367,9 @@ def re_add(
     member = find_member(known, args.device, places.known, seen)
     path = args.device if seen is not None else places.known.get(member.device)
     if path is None:
-        raise RequestError(
-            Reason(
-                Code.NOT_FOUND, f"member {member.device} was not found on this node; give its path"
-            )
-        )
+        cause = f"member {member.device} was not found on this node"
+        hint = Hint("give its path, or run ", mdcadm(state.name, "--add", DEVICE))
+        raise RequestError(Reason(Code.NOT_FOUND, cause, hint))
     return (Wish(ReAddMember(state.uuid, member.device, path), args.force),)
 
 
@@ -425,7 +424,7 @@ def remove(
         gone = [find_member(state, args.device, places.known, looks.get(args.device))]
     for member in (m for m in gone if m.role >= 0 and state.exclusive and not state.running):
         cause = f"{state.name}: hot remove failed for {args.device}: it is {member.state.words}"
-        raise RequestError(Reason(Code.CONFLICT, cause, "--fail it first"))
+        raise RequestError(Reason(Code.CONFLICT, cause, Hint("run ", take_out(state, member))))
     return tuple(Wish(RemoveMember(state.uuid, m.device), args.force) for m in gone)
 
 
@@ -446,7 +445,12 @@ def erase(
     if state is None:
         return (erased,)
     if seen.other_cluster:
-        hint = f"to overwrite it anyway, --remove it from {state.name} or --forget the array first"
+        hint = Hint(
+            "to overwrite it anyway, first run ",
+            mdcadm(state.name, "--remove", device, risky=True),
+            ", or ",
+            give_up(state.name),
+        )
         raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
     if state.active or state.running or state.released:
         raise RequestError(erase_problem(device, seen.path, arrays))

@@ -8,6 +8,7 @@ from dataclasses import replace
 from uuid import UUID, uuid4
 
 from mdcluster.control.verbs import MISSING, CreateArgs, Scope
+from mdcluster.core.cures import Hint
 from mdcluster.core.model import (
     MEMBERS_MAX,
     ArrayId,
@@ -22,6 +23,7 @@ from mdcluster.core.reasons import Code, Reason, prefixed, reason_of
 from mdcluster.core.rules.bad_sectors import too_many
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.geometry import copy_orders
+from mdcluster.core.rules.hints import destroy
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 from mdcluster.devnames import plain_name
 from mdcluster.errors import IF_MEANT, IF_OVERWRITTEN
@@ -66,8 +68,11 @@ def create_over(
         return (create(args, looks, arrays, now_s),)
     if uuid_in(args.uuid or "") == uuid_in(old.uuid):
         raise RequestError(
-            f"cannot create {old.name} with the UUID of the array that it replaces, whose disks "
-            "would pass for members; leave out --uuid, or --zero-superblock all of them first"
+            Hint(
+                f"cannot create {old.name} with the UUID of the array that it replaces, whose "
+                "disks would pass for members; leave out --uuid, or, ",
+                destroy(old.name),
+            )
         )
     cause = f"the stopped array {old.name} would be replaced"
     try:

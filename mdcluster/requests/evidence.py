@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from mdcluster.control.arrays import Waiting
-from mdcluster.core.cures import Hint, mdcadm, to_start
+from mdcluster.core.cures import Hint, mdcadm, to_start, to_stop
 from mdcluster.core.model import ArrayState, DeviceId
 from mdcluster.core.rules.geometry import survives_without
 from mdcluster.core.waits import Cause
@@ -160,5 +160,5 @@ def with_evidence(waits: Sequence[Waiting], lacks: Sequence[Waiting]) -> tuple[W
 def _without_last_copy(state: ArrayState, *, is_back: bool) -> str:
     if not is_back:
         return "the disk is back: it has the last copy of some data"
-    cure = mdcadm("--stop", state.name).then(*to_start(state.name, exclusive=state.exclusive))
+    cure = mdcadm(*to_stop(state.name)).then(*to_start(state.name, exclusive=state.exclusive))
     return Hint("you close the array and run ", cure, ": the disk is back as a new device")

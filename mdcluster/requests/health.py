@@ -9,6 +9,7 @@ from mdcluster.control.status import ClusterStatus, NodeRole
 from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, MemberState, NodeId
 from mdcluster.core.rules.bad_sectors import in_words, unreadable_in
+from mdcluster.core.rules.hints import add_mirror, restore_mirror
 from mdcluster.core.rules.sites import indispensable_sites
 from mdcluster.core.rules.unowned import is_unowned
 from mdcluster.core.view import NodeView
@@ -202,8 +203,7 @@ def _single_point_of_failure(
         ends = _until_in_sync(state, level, absent)
     elif state.raid_disks == 1:
         text = "has no mirror"
-        cure = mdcadm("--grow", name, "--raid-devices=2", "--add", DEVICE)
-        ends = Hint("you run ", cure)
+        ends = Hint("you run ", add_mirror(state))
     elif state.suspect:
         text = f"a member may lack these sectors: {in_words(state.suspect)}"
         ends = Hint("their repair has finished", _before_sync(state, level))
@@ -218,15 +218,12 @@ def _single_point_of_failure(
 
 
 def _until_in_sync(state: ArrayState, level: int, absent: Container[DeviceId]) -> str:
-    name, states = state.name, {member.state for member in state.members}
+    states = {member.state for member in state.members}
     if state.snapshot is not None and state.degraded == 1:
         return Hint("you run ", mdcadm("--rejoin", state.snapshot.name))
     if MemberState.RECOVERING in states or (state.still and MemberState.SPARE in states):
         return Hint("the recovery has finished", _before_sync(state, level))
-    add = mdcadm(name, "--add", DEVICE)
-    if any(m.by_bitmap and m.device not in absent for m in (*state.members, *state.removed)):
-        return Hint("you run ", mdcadm(name, "--re-add", "missing"), ", or ", add)
-    return Hint("you run ", add)
+    return Hint("you ", restore_mirror(state, absent))
 
 
 def _before_sync(state: ArrayState, level: int) -> str:

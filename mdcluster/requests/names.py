@@ -4,7 +4,11 @@ import re
 from collections.abc import Container, Iterable, Mapping, Sequence
 from uuid import UUID
 
-from mdcluster.core.cures import cures_of
+from mdcluster.core.cures import (
+    Hint,
+    cures_of,
+    mdcadm,
+)
 from mdcluster.core.model import ArrayState, DeviceId, Member, NodeId, Snapshot
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.devnames import kernel_names, plain_name
@@ -153,9 +157,9 @@ def find_member(
         return gone  # it cannot be read any more: its last known place has to do
     why = f": {belongs_to(seen)}" if seen is not None else ""
     if seen is not None and seen.array is not None and uuid_in(seen.array) == uuid_in(state.uuid):
-        why = ": it was removed; use --add"
+        why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
     raise RequestError(
-        Reason(Code.NOT_FOUND, f"{shown(text)} is not a member of array {state.name}{why}")
+        Reason(Code.NOT_FOUND, Hint(f"{shown(text)} is not a member of array {state.name}", why))
     )
 
 

@@ -31,6 +31,7 @@ from mdcluster.control.verbs import (
     StopArgs,
     Verb,
 )
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import (
     MEMBERS_MAX,
     AddMember,
@@ -41,12 +42,13 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules import loss
+from mdcluster.core.rules.hints import give_up
 from mdcluster.core.rules.re_add import SITES_LEVEL
 from mdcluster.core.view import NodeView
 from mdcluster.errors import IF_OVERWRITTEN
 from mdcluster.members.forks import Forks
 from mdcluster.members.look import Look
-from mdcluster.members.ownership import adopted_reason
+from mdcluster.members.ownership import adopted_reason, outdated
 from mdcluster.requests import build, snapshots
 from mdcluster.requests.creation import create_over
 from mdcluster.requests.errors import RequestError
@@ -227,7 +229,8 @@ class Requests:
         for seen in looks:
             if seen.other_cluster and seen.array in known:
                 cause = f"{seen.path} belongs to another {seen.other_cluster}"
-                hint = "only if that cluster no longer exists, run --zero-superblock --force on it"
+                cure = mdcadm("--zero-superblock", "--force", seen.path, risky=True)
+                hint = Hint("only if that cluster no longer exists, run ", cure)
                 raise RequestError(Reason(Code.CONFLICT, cause, hint))
 
     async def _refuse_adopted(self, state: ArrayState) -> None:
@@ -235,7 +238,8 @@ class Requests:
         paths = [present[m.device] for m in state.writable if m.device in present]
         for seen in (await self._devices.look(paths)).values():
             if seen.other_cluster:
-                raise RequestError(adopted_reason(seen.path, seen.other_cluster))
+                hint = outdated(state.name)
+                raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
 
     async def _refuse_copies(self, listed: Collection[Look]) -> None:
         """Members are found by UUID, so listing a snapshot would start the original."""
@@ -262,7 +266,7 @@ class Requests:
                 name = arrays[seen.array]
                 if seen.other_cluster:
                     cause = f"{seen.path} belongs to another {seen.other_cluster}"
-                    hint = f"this cluster has its own array {name}: --stop and --forget that first"
+                    hint = Hint(f"this cluster has its own array {name}: first run ", give_up(name))
                     raise RequestError(Reason(Code.CONFLICT, cause, hint))
                 raise RequestError(
                     Reason(

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from uuid import uuid4
 
 from mdcluster.control.verbs import Args, AssembleArgs, RejoinArgs, Scope, SplitArgs, StopArgs, Verb
+from mdcluster.core.cures import Hint, mdcadm, run_first
 from mdcluster.core.model import (
     ArrayId,
     ArrayState,
@@ -64,7 +65,8 @@ def wish_for(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Wish | Non
     selects = isinstance(args, AssembleArgs) and (args.devices or args.uuid)
     if selects or args.scope is Scope.CLUSTER or verb not in (Verb.ASSEMBLE, Verb.STOP):
         cause = f"{snapshot.name} is a snapshot"
-        hint = "use --assemble or --stop with its name alone, on each node"
+        cure = mdcadm("--assemble" if on else "--stop", snapshot.name)
+        hint = Hint("run ", cure, ", without other arguments, on each node")
         raise RequestError(Reason(Code.INVALID, cause, hint))
     return Wish(SetSnapshotReader(state.uuid, snapshot.uuid, view.me.node, on))
 
@@ -77,10 +79,10 @@ def _overrides_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bo
     if force and not connected:
         return True
     names = names_of(view)
-    nodes = ", ".join(sorted(names.get(n, n) for n in connected or snapshot.readers))
-    cause = f"snapshot {snapshot.name} is in use on {nodes}"
+    nodes = sorted(names.get(n, n) for n in connected or snapshot.readers)
+    cause = f"snapshot {snapshot.name} is in use on {', '.join(nodes)}"
     if connected:
-        hint = f"run mdcadm --stop {snapshot.name} there first"
+        hint = run_first("--stop", snapshot.name, node=nodes[0])
         raise RequestError(Reason(Code.BUSY, cause, hint))
-    hint = "use --force only if nothing reads the snapshot there"
-    raise RequestError(Reason(Code.NEEDS_FORCE, f"{cause}, which is not connected", hint))
+    risk = "use --force only if nothing reads the snapshot there"
+    raise RequestError(Reason(Code.NEEDS_FORCE, f"{cause}, which is not connected", risk))

@@ -7,7 +7,9 @@ recovered from a current one.
 
 from collections.abc import Sequence
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import ArrayState
+from mdcluster.core.rules.hints import destroy
 from mdcluster.members.look import Look
 from mdcluster.metadata.scan import EVENT_MARGIN
 from mdcluster.metadata.superblock import FEATURE_RECOVERY, ROLE_MAX
@@ -47,12 +49,15 @@ def roles_to_recover(
     for roles in sets if not assume_clean else ():
         source, *targets = [role for role in roles if role not in recover] or [-1]
         if source in stale and targets:
-            hint = "use --assemble to keep that array" if old else "name the newer disk first"
-            raise RequestError(
+            keep = Hint("run ", mdcadm("--assemble", name), " to keep that array")
+            text = Hint(
                 f"cannot create {name}: {present[source].path} has outdated data of the earlier "
-                f"array, which would be copied over {present[targets[0]].path}; {hint}, or "
-                "--zero-superblock its members to destroy it"
+                f"array, which would be copied over {present[targets[0]].path}; ",
+                keep if old else "name the newer disk first",
+                "; ",
+                destroy(name),
             )
+            raise RequestError(text)
     return recover
 
 

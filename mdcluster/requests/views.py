@@ -64,6 +64,7 @@ from mdcluster.core.rules.geometry import (
     needs_sync,
     shown_array_sectors,
 )
+from mdcluster.core.rules.hints import give_up
 from mdcluster.core.rules.sites import sites_of, without_full_copy
 from mdcluster.core.rules.snapshots import snapshot_array
 from mdcluster.core.rules.unowned import as_reported, is_sync_due, is_unowned
@@ -319,7 +320,7 @@ def _adopted(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
     for state in states_of(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
             text = f"{member.device} belongs to {taken[member.device]}, which has adopted it"
-            forget = mdcadm("--stop", state.name, risky=True).then("--forget", state.name)
+            forget = give_up(state.name)
             if member in state.writable:
                 text += "; the copy in this cluster is outdated"
                 ends = Hint("you use the other cluster, and here run ", forget)
@@ -510,7 +511,8 @@ def mdstat_array(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) 
 
 def started(view: NodeView, state: ArrayState, local: ArrayStatus | None = None) -> Started:
     """What became of `create` or `assemble`."""
-    names = names_of(view)
+    names, running = names_of(view), {life.node for life in state.running}
+    absent = (voter for voter in view.cluster.voters if voter.node not in running)
     return Started(
         state.name,
         tuple(sorted(names.get(life.node, life.node) for life in state.running)),
@@ -519,6 +521,7 @@ def started(view: NodeView, state: ArrayState, local: ArrayStatus | None = None)
         sum(m.state is MemberState.SPARE for m in state.members),
         sum(m.state is MemberState.RECOVERING for m in state.members),
         _nbd_uri(state, local),
+        tuple(voter.name for voter in absent if state.is_started_on(voter.node or NodeId(""))),
     )
 
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 
 from mdcluster.control.plan import ChangePlan, NodePlan, PlanData
+from mdcluster.core.cures import NODE, Hint, run_first
 from mdcluster.core.model import Life, NodeId
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.view import NodeView
@@ -45,7 +46,7 @@ class Drill:
         if view.cluster.voter(caller) is None:
             raise MdclusterError("only a voter may start a drill")
         if view.role == views.WRITER:  # with a witness it would fence the others
-            raise MdclusterError("it is the writer; move that role with mdcadm --transfer")
+            raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
         observe.tell("drill_started", {"by": views.names_of(view)[caller]})
         self._fall_silent(min(int(seconds), SILENCE_MAX_S))
 

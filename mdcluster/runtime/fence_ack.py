@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.events import FenceAcked
 from mdcluster.core.model import Life, NodeId
 from mdcluster.core.reasons import Code, Reason
@@ -50,8 +51,9 @@ def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
     answers = any(node in view.up and node not in view.suspects for node in nodes)
     # The writer tells followers of every node that it waits for as a suspect.
     if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
-        cause = f"{name} is alive and responding; stop it first, or test fencing with --fence-drill"
-        raise RequestError(Reason(Code.CONFLICT, cause))
+        drill = mdcadm("--fence-drill", name, risky=True)
+        hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
+        raise RequestError(Reason(Code.CONFLICT, f"{name} is alive and responding", hint))
     if view.writer is None and view.role != views.WRITER:
         raise RequestError(
             Reason(Code.NO_WRITER, "there is no writer to accept --fence-ack; see --why")

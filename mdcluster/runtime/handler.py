@@ -39,6 +39,7 @@ from mdcluster.control.verbs import (
     parse_args,
 )
 from mdcluster.core import legacy
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.effects import Answer
 from mdcluster.core.events import Asked, Wondered
 from mdcluster.core.model import (
@@ -597,7 +598,11 @@ class Handler:
         node shows a new size."""
         change, me = wish.change, self._brief().me
         if isinstance(change, SetBitmap):
-            await self._reaches(change.array, lambda state: state.trusts_bitmap == change.on)
+            if not await self._reaches(change.array, lambda x: x.trusts_bitmap == change.on):
+                cause = (
+                    f"not every node uses the new bitmap of {self._array(change.array).name} yet"
+                )
+                raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, "see mdcadm --why"))
         elif isinstance(change, SetSize):
             if not await self._reaches(change.array, partial(self._has_size_everywhere, change)):
                 cause = f"not every node shows the new size of {self._array(change.array).name} yet"
@@ -605,8 +610,12 @@ class Handler:
         elif isinstance(change, StartArray) and (change.node or change.array in was_stopped):
             joined = await self._reaches(change.array, lambda state: me in state.running)
             if change.node and not joined:
-                cause = f"{self._array(change.array).name} does not run on this node yet"
-                hint = "it will start when it can: see mdcadm --why, or cancel with --stop --local"
+                name = self._array(change.array).name
+                cause, cancel = (
+                    f"{name} does not run on this node yet",
+                    mdcadm("--stop", name, "--local"),
+                )
+                hint = Hint("it will start when it can: see mdcadm --why, or cancel with ", cancel)
                 raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
 
     def _has_size_everywhere(self, change: SetSize, state: ArrayState) -> bool:

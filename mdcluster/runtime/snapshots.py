@@ -11,6 +11,7 @@ from typing import Final
 
 from mdcluster.control.arrays import SnapshotInfo, Started
 from mdcluster.control.verbs import Args, SplitArgs, Verb
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import ArrayId, ArrayState, Claim, Snapshot
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.snapshots import snapshot_array
@@ -103,7 +104,8 @@ class LocalSnapshots:
         if info := current():
             return info
         cause = f"the member failed during the split, so there is no snapshot {args.name}"
-        raise RequestError(Reason(Code.FAILED, cause, "--re-add it and split again"))
+        hint = Hint("run ", mdcadm(args.array, "--re-add", "faulty"), ", and split again")
+        raise RequestError(Reason(Code.FAILED, cause, hint))
 
     async def _path(self, array: ArrayState) -> str:
         """Of the member itself: not of a clone, and not of an older copy."""
@@ -131,7 +133,7 @@ class LocalSnapshots:
                 try:
                     await carry_out(driver, (Start(array, paths, -1, read_only=True),))
                 except FORESEEN as error:
-                    hint = f"try again, or cancel with mdcadm --stop {array.name}"
+                    hint = Hint("try again, or cancel with ", mdcadm("--stop", array.name))
                     raise RequestError(Reason(Code.FAILED, str(error), hint)) from None
                 self._running.add(array.uuid)
             view = self._view()

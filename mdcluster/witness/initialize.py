@@ -3,6 +3,7 @@
 import time
 from contextlib import closing
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import NodeId
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.members.look import hold, look
@@ -25,9 +26,8 @@ def check_device(path: str, *, force: bool) -> None:
             f"{path} has {seen.size_bytes // MIB} MiB; a quorum disk needs {SIZE_BYTES // MIB} MiB"
         )
     if seen.superblock is not None or seen.in_md or seen.left_by is not None:
-        raise WitnessError(
-            f"{path} has md metadata; if it is no longer needed, run --zero-superblock first"
-        )
+        hint = Hint("run ", mdcadm("--zero-superblock", path, risky=True), " first")
+        raise WitnessError(Hint(f"{path} has md metadata; if it is no longer needed, ", hint))
     hold(path).release()
     with DeviceReader(path) as device:
         ends = device.read(0, MIB) + device.read(device.size_bytes - MIB, MIB)

@@ -172,7 +172,7 @@ REFUSED = [
     ("taken --add {small}", 1, ("{small} is too small", "K are missing")),
     (CREATE + "{free2} --size 1G", 1, ("too small", "K are missing")),
     # of another array: ours, a plain one of mdadm, another cluster's, a damaged one
-    (CREATE + "{i0}", 1, ("{i0} is a member of array taken", "--fail and --remove")),
+    (CREATE + "{i0}", 1, ("{i0} is a member of array taken", "run mdcadm taken --fail")),
     (CREATE + "{i0} --force", 1, ("{i0} is a member of array taken",)),
     ("taken --add {i0}", 1, ("{i0} is already a member (in sync",)),
     (CREATE + "{foreign}", 1, ("{foreign} appears to be part of a raid array (other:home)",)),

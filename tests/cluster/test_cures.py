@@ -419,7 +419,7 @@ def only_an_outdated_member_is_left(admin):
     admin.legs[0].unlink()
     cluster.start_all()
     admin.until_all_show("blocked")
-    advice = "mdcadm --stop r, then mdcadm --forget r, then mdcadm --adopt --force DEVICE"
+    advice = "--stop r --all-nodes, then mdcadm --forget r, then mdcadm --adopt --force DEVICE"
     cluster.until(lambda: advice in admin("b", "--why"), "the cure is named")
     admin("b", "--stop", "r")
     admin("b", "--forget", "r")

@@ -50,7 +50,7 @@ def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[st
 
         cluster.change(Verb.ADD, "r", str(gone[0]))
         cluster.until_in_sync("r")
-        words = f"{images[0]} is a member of array r (spare): --fail and --remove it there first"
+        words = f"{images[0]} is a member of array r (spare); run mdcadm r --remove"
         assert words in said(follower, ERASE, str(gone[0]))[2]
 
 

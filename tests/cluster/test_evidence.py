@@ -6,7 +6,7 @@ import time
 import pytest
 
 from mdcluster.control.checkup import Checkup
-from mdcluster.control.verbs import CheckupArgs, Verb
+from mdcluster.control.verbs import CheckupArgs, MemberStep, Verb
 from mdcluster.core.cures import DEVICE, mdcadm
 from mdcluster.core.reasons import Code
 from tests.cluster.test_good_copies import mirror  # noqa: F401
@@ -117,6 +117,34 @@ def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
     until_all_exit_with(rig, (1, 1))
     assert Administrator(rig, mirror.new_disk).restore_health()
     assert len(mirror.intact()) == 2
+
+
+@extended
+def test_every_verb_has_done_its_work_when_it_returns(mirror):
+    """`Rig.run` looks at every node after each command."""
+    rig, (d0, d1, d2, d3, _) = mirror.rig, mirror.rig.disks
+    for verb in (Verb.READONLY, Verb.READWRITE, Verb.PAUSE, Verb.RESUME):
+        mirror.must(verb)
+    for args in ({"bitmap": "none"}, {"bitmap": "internal"}, {"bitmap_chunk_sectors": 256}):
+        mirror.must(Verb.GROW, **args)
+    mirror.must(Verb.GROW, raid_disks=3, devices=(str(d2.path),))
+    mirror.settle()
+    mirror.must(Verb.SPLIT, name="snap")
+    mirror.must(Verb.REJOIN, array="snap")
+    mirror.settle()
+    mirror.must(Verb.ATTACH, d3)
+    mirror.must(Verb.REPLACE, d0)
+    mirror.settle()
+    steps = (Verb.REMOVE, d0), (Verb.FAIL, d1)
+    mirror.must(Verb.MANAGE, steps=tuple(MemberStep(verb, str(x.path)) for verb, x in steps))
+    mirror.must(Verb.READD, d1)
+    mirror.must(Verb.ERASE, d0)
+    mirror.settle()
+    mirror.must(Verb.RELEASE)
+    mirror.must(Verb.ADOPT, devices=tuple(str(disk.path) for disk in (d1, d2, d3)))
+    for verb in (Verb.STOP, Verb.EXCLUSIVE, Verb.ACTIVATE, Verb.DEACTIVATE, Verb.SHARED):
+        assert rig.does("b", verb)
+    mirror.must(Verb.ASSEMBLE)
 
 
 @extended

@@ -133,7 +133,7 @@ def test_an_exclusive_array_without_an_owner(admin):
     admin.cluster.until(
         lambda: "deactivated" in admin("a", "--deactivate", "r", code=None), "closed"
     )
-    assert "--fail it first" in admin("b", "r", "--remove", admin.legs[1], code=1)
+    assert "run mdcadm r --fail" in admin("b", "r", "--remove", admin.legs[1], code=1)
     admin.until_all_show("healthy")
     admin("b", "r", "--fail", admin.legs[1], "--remove", admin.legs[1])
     admin.until_all_show("degraded")

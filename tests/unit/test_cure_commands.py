@@ -1,6 +1,7 @@
 """Cures keep their data on the way to a client, and mdcadm understands each of them."""
 
 import ast
+import re
 from pathlib import Path
 
 from mdcluster.control.protocol import Reply, State, decode_answer, encode
@@ -27,6 +28,8 @@ def test_the_text_is_made_from_the_commands():
 def _word(node):
     if isinstance(node, ast.Constant):
         return node.value
+    if isinstance(node, ast.JoinedStr):
+        return "".join(x.value if isinstance(x, ast.Constant) else "4" for x in node.values)
     return getattr(cures, node.id, "r") if isinstance(node, ast.Name) else "r"
 
 
@@ -49,3 +52,40 @@ def test_every_cure_is_a_valid_command():
     assert len(commands) > 40
     for words in commands:
         grammar.read(words)
+
+
+_CHANGES = re.compile(
+    r"(?<!mdadm )--(activate|add|admit|adopt|assemble|deactivate|exclusive|fail|fence-ack|forget"
+    r"|grow|pause|re-add|rejoin|release|remove|replace|resume|stop|transfer|zero-superblock)\b"
+)
+NO_CURES = (
+    # These describe an option.
+    *(
+        "manual: ",
+        "writer to accept",
+        "it takes only",
+        "not listed in",
+        "--re-add of",
+        "cancelled by",
+    ),
+    # These are for another node, another cluster, or a later time.
+    *("on another node", "leaves its cluster", "admit the node again", "before 6.18", "afterwards"),
+)
+"""Words of the messages that name such an option without recommending a command to run now."""
+
+
+def _messages():
+    for path in ROOT.glob("mdcluster/**/*.py"):
+        text = path.read_text()
+        nodes = list(ast.walk(ast.parse(text))) if _CHANGES.search(text) else []
+        documentation = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        for node in nodes:
+            is_text = isinstance(node, ast.Constant) and isinstance(node.value, str)
+            if is_text and " " in node.value and node not in documentation:
+                yield node.value
+
+
+def test_no_message_recommends_a_change_in_plain_text():
+    named = [text for text in _messages() if _CHANGES.search(text)]
+    assert [text for text in named if not any(words in text for words in NO_CURES)] == []
+    assert [words for words in NO_CURES if not any(words in text for text in named)] == []

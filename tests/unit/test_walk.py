@@ -15,6 +15,7 @@ from tests.cluster.harness import Cluster
 from tests.walk import disasters, model, quota
 from tests.walk.arrays import MIB, Array
 from tests.walk.checks import unequal_chunks
+from tests.walk.copies.results import RESULTS, UNCHECKED
 from tests.walk.moves import EXCLUDED, View, comeback, moves
 from tests.walk.nodes import TOPOLOGIES
 
@@ -62,6 +63,11 @@ def test_every_change_is_a_move_or_excluded_with_a_reason(array):
     changes = {verb for verb, args in ARGS.items() if issubclass(args, ChangeArgs)}
     assert changes - {move.verb for move in offered} - disasters.VERBS == set(EXCLUDED)
     assert all(EXCLUDED.values())
+
+
+def test_every_change_has_a_check_of_its_result_or_a_reason():
+    changes = {verb for verb, args in ARGS.items() if issubclass(args, ChangeArgs)}
+    assert changes - RESULTS.keys() == UNCHECKED.keys()
 
 
 def test_a_read_must_find_the_last_acknowledged_write_or_a_later_one():

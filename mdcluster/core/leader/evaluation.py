@@ -7,6 +7,7 @@ array (voters, fenced lives, other arrays, how far a pass has come, who lags beh
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, run_first, to_stop
 from mdcluster.core.env import Env
 from mdcluster.core.leader.activation import activation_wait
 from mdcluster.core.leader.tracks import Ask, Commit, Stage, Track
@@ -330,7 +331,8 @@ class Evaluation:
         if stopped or self.may_forget(change):
             return forget_array(state, change)
         name = entry.state.name if entry else f"array {change.array}"
-        return Refused(f"{name} is running or starting; --stop it first") if given_up else state
+        why = Hint(f"{name} is running or starting; ", run_first(*to_stop(name)))
+        return Refused(why) if given_up else state
 
     def _forget_wait(self, change: Change) -> str:
         """Why a lost array that is stopped or released cannot be forgotten just yet."""

@@ -13,6 +13,7 @@ that changes hands.
 * A silent one is fenced only when something waits for it.
 """
 
+from mdcluster.core.cures import NODE, Hint, mdcadm
 from mdcluster.core.effects import NEVER
 from mdcluster.core.env import Env
 from mdcluster.core.ledger import Ledger
@@ -79,9 +80,11 @@ class FormerWriters:
         if not lives:
             return ""
         names = " and ".join(sorted({self._env.name_of(life.node) for life in lives}))
-        return (
+        return Hint(
             f"the former writer {names} may still write to the disks; waiting until it answers or "
-            "is fenced (only if its host is powered off: mdcadm --fence-ack NODE)"
+            "is fenced (only if its host is powered off: ",
+            mdcadm("--fence-ack", NODE, risky=True),
+            ")",
         )
 
     @property

@@ -53,11 +53,12 @@ from mdcluster.core.model import (
     StartArray,
     StopArray,
 )
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rounds import Done, Kind, Reply, Round, Rounds
 from mdcluster.core.rules.arrays import Refused, apply_change
 from mdcluster.core.rules.exclusive import displaced
 from mdcluster.core.rules.geometry import survives_without
+from mdcluster.core.rules.hints import destroy
 from mdcluster.core.rules.old_copies import Accepted
 from mdcluster.core.rules.re_add import SITES_LEVEL, needs_add
 from mdcluster.core.rules.unowned import starts_for_check
@@ -306,10 +307,10 @@ class Preparing:
             problem = why or next((reply.problem for _, reply in replies if reply.problem), "")
             if found:
                 life, device = found[0]
-                problem = f"node {self._env.name_of(life.node)} still sees member {device}"
-                problem += "; to destroy the array, use --zero-superblock on its members"
+                cause = f"node {self._env.name_of(life.node)} still sees member {device}"
+                problem = Hint(cause, "; ", destroy(state.name))
             if problem:
-                self.commits.round_failed(track, "refused", f"{state.name}: {problem}")
+                self.commits.round_failed(track, "refused", prefixed(state.name, problem))
             elif busy := self.commits.evaluation.unsettled(track, change):
                 self.commits.round_failed(track, "waiting", busy)
             else:

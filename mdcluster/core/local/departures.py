@@ -32,7 +32,7 @@ Rules of this file:
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, to_start, to_stop
 from mdcluster.core.effects import LeaveArray, Stopped
 from mdcluster.core.env import Env
 from mdcluster.core.events import (
@@ -357,7 +357,7 @@ class Departures:
             for device, why in found.items():
                 if state is not None and not is_dispensable(state, device, found):
                     text = f"may return wrong data, and has no intact copy: {why}"
-                    stop, name = mdcadm("--stop", state.name, risky=True), state.name
+                    stop, name = mdcadm(*to_stop(state.name), risky=True), state.name
                     ends = Hint(
                         "you accept this member: ",
                         stop.then("--assemble", "--force", name, DEVICE),

@@ -10,6 +10,7 @@ could not take it, and no release would come of a state in which it has not fail
 
 from collections.abc import Callable
 
+from mdcluster.core.cures import mdcadm
 from mdcluster.core.effects import ForgetPrepared, PrepareDevices, ProbeMember
 from mdcluster.core.env import Env
 from mdcluster.core.events import Prepared, Probed
@@ -100,10 +101,8 @@ class Responder:
             # A stop counts as clean, and would drop the resync of its unfinished writes.
             return f"this node is still leaving the array ({why}); try again"
         if why is not None and not (msg.stopping or msg.readonly or msg.named):
-            return (
-                f"this node left the array ({why}); run mdcadm --assemble on it, or restart its "
-                "daemon"
-            )
+            cure = mdcadm("--assemble", "--local", msg.array)
+            return f"this node left the array ({why}); run {cure} on it, or restart its daemon"
         opens = bool(msg.claims) and not any(claim.nonce for claim in msg.claims)
         if opens and self._departures.still_runs(msg.array):
             # A write from before its fence could be acknowledged, though a resync has undone it.

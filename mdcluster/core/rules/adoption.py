@@ -8,6 +8,7 @@ are not; a released array only waits to be forgotten (docs/adr/0007).
 from collections.abc import Iterable
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint
 from mdcluster.core.model import (
     ARRAYS_MAX,
     LOOKING,
@@ -22,7 +23,7 @@ from mdcluster.core.model import (
 )
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, redundant
-from mdcluster.core.rules.hints import until_synced
+from mdcluster.core.rules.hints import restore_mirror, until_synced
 from mdcluster.core.rules.loss import warning
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
@@ -89,15 +90,15 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
             f"{refused}: its members may differ until the pending sync ({kind}) finishes",
             until_synced(state),
         )
-    doubts = {}  # --force overrules them all, so the refusal names them all
+    doubts: dict[str, str] = {}  # --force overrules them all, so the refusal names them all
     if state.degraded:
         missing = f"it is degraded, {state.degraded} of {state.raid_disks} members are missing"
-        doubts[missing] = "--add one and let it recover"
+        doubts[missing] = restore_mirror(state)
     if lost := warning(state, ReleaseArray(state.uuid)):
         doubts[lost] = "overwrite those sectors"
     if doubts and not force:
-        cause, cures = ", and ".join(doubts), ", ".join(doubts.values())
-        return Reason(Code.NEEDS_FORCE, f"{refused}: {cause}; {cures}, or use --force")
+        hint = Hint(*(Hint(cure, ", ") for cure in doubts.values()), "or use --force")
+        return Reason(Code.NEEDS_FORCE, f"{refused}: {', and '.join(doubts)}", hint)
     return replace(
         state,
         suspect=(),

@@ -25,7 +25,7 @@ from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first, to_start
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first, to_start, to_stop
 from mdcluster.core.features import LEVEL
 from mdcluster.core.model import (
     MEMBERS_MAX,
@@ -79,7 +79,7 @@ from mdcluster.core.model import (
     StopLooking,
     SyncKind,
 )
-from mdcluster.core.reasons import Code, Reason
+from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import (
     bad_sectors,
     crash_repair,
@@ -101,6 +101,7 @@ from mdcluster.core.rules.geometry import (
     shares_last_copy,
     survives_without,
 )
+from mdcluster.core.rules.hints import already_member, give_up
 from mdcluster.core.rules.passes import (
     begin_pass,
     end_pass,
@@ -205,7 +206,7 @@ def _adopt(state: ArrayState | None, change: AdoptArray, context: _Context) -> A
 
 def _start(state: ArrayState, change: StartArray, context: _Context) -> ArrayState | str:
     if change.readonly and state.running and not state.readonly:
-        return f"{state.name} is already running; use --readonly without --assemble"
+        return Hint(f"{state.name} is already running; run ", mdcadm("--readonly", state.name))
     if change.sync_only and (state.active or not unowned.is_unowned(state, context.level)):
         return f"{state.name} has an owner, is shared, or was stopped"
     started = with_node(state, change.node)
@@ -241,7 +242,7 @@ def _set_exclusive(state: ArrayState, change: SetExclusive, context: _Context) -
 
 def _restore(state: ArrayState, change: RestoreSuperblocks, context: _Context) -> ArrayState | str:
     if state.running:
-        return Reason(Code.CONFLICT, f"{state.name} is running", run_first("--stop", state.name))
+        return Reason(Code.CONFLICT, f"{state.name} is running", run_first(*to_stop(state.name)))
     for named in change.members:
         if state.member(named.device) not in state.writable:
             return _no_such(state, named.device, "restore the superblock of")
@@ -314,7 +315,7 @@ def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
 def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
     """With a bitmap slot for this life: the lowest free index."""
     if not state.is_started_on(life.node):
-        return f"{state.name}: {life.node} cannot join a stopped array; --assemble it"
+        return f"{state.name}: {life.node} cannot join a stopped array"
     if state.slot_of(life) is not None and state.running:
         return Reason(
             Code.BUSY,
@@ -441,19 +442,15 @@ def _less(lives: tuple[Life, ...], gone: Life) -> tuple[Life, ...]:
 # --- members -----------------------------------------------------------------------------------
 
 
-LAST_IS_LOST = (
-    "if the disk is permanently lost, --stop and --forget the array, then --adopt --force an "
-    "older copy, which lacks all writes since it failed"
-)
-
-
 def if_last_copy_is_lost(name: str) -> Hint:
-    cure = mdcadm("--stop", name, risky=True).then("--forget", name)
     return Hint(
         "if the disk is permanently lost, go back to an older copy, which lacks all writes since "
         "it failed: ",
-        cure.then("--adopt", "--force", DEVICE),
+        give_up(name).then("--adopt", "--force", DEVICE),
     )
+
+
+LAST_IS_LOST = if_last_copy_is_lost("ARRAY")
 
 
 def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayState | str:
@@ -545,19 +542,17 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
     new = change.member
     present = state.member(new.device)
     if present is not None:
-        how = "--remove it first, or --re-add it" if present.state is MemberState.FAULTY else ""
-        return (
-            f"{state.name}: cannot add {new.path}: it is already a member ({present.state.words})"
-            + (f"; {how}" if how else "")
-        )
+        why = already_member(state, present, new.path)
+        return prefixed(f"{state.name}: cannot add the device", why)
     if len(state.members) >= MEMBERS_MAX:
         return Reason(
             Code.LIMIT,
             f"{state.name}: cannot add {new.path}: the array has the maximum of {MEMBERS_MAX} "
-            "members; --remove a faulty one or a spare first",
+            "members",
+            run_first(state.name, "--remove", DEVICE),
         )
     if problem := device_problem(new, state.used_sectors, context.others):
-        return f"{state.name}: cannot add the device: {problem}"
+        return prefixed(f"{state.name}: cannot add the device", problem)
     number = _free_number(state)
     spare = member_of(new, number, -1, MemberState.SPARE)
     return replace(
@@ -581,11 +576,11 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
     member = state.member(change.device) or former
     refused = f"{state.name}: --re-add of {change.path or change.device} is not possible"
     if member is None:
-        return Reason(Code.NOT_FOUND, f"{refused}: it is not a member; use --add")
+        hint = Hint("run ", mdcadm(state.name, "--add", change.path or DEVICE))
+        return Reason(Code.NOT_FOUND, f"{refused}: it is not a member", hint)
     if former is not None and len(state.members) >= MEMBERS_MAX:
-        return Reason(
-            Code.LIMIT, f"{refused}: the array has {MEMBERS_MAX} members; --remove one first"
-        )
+        cause = f"{refused}: the array has {MEMBERS_MAX} members"
+        return Reason(Code.LIMIT, cause, run_first(state.name, "--remove", DEVICE))
     if member.state is not MemberState.FAULTY:
         return f"{refused}: it is already {member.state.words}"
     if change.automatic and not _failed_by_error(state, change.device):

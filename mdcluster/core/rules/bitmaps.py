@@ -9,6 +9,7 @@ The chunk size changes only as bitmaps are added: no node uses bits of the old s
 
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import ArrayState, BitmapMode, SetBitmap
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.geometry import needs_sync, pages_needed
@@ -37,7 +38,8 @@ def _in_use(state: ArrayState, change: SetBitmap) -> str:
     if change.on and not state.writes_bitmap:
         return ""
     cause = f"the bitmap chunk of {state.name} can change only as its bitmap is added"
-    return Reason(Code.CONFLICT, cause, "use --bitmap-chunk without --bitmap")
+    cure = mdcadm("--grow", state.name, f"--bitmap-chunk={change.chunk_sectors // 2}K")
+    return Reason(Code.CONFLICT, cause, Hint("to replace the bitmap, run ", cure))
 
 
 def _chunk_problem(state: ArrayState) -> str:

@@ -53,4 +53,4 @@ def member_problem(arrays: Sequence[ArrayState]) -> str:
     if sum(len(state.members) for state in arrays) <= CLUSTER_MEMBERS_MAX:
         return ""
     cause = f"the arrays of a cluster can have at most {CLUSTER_MEMBERS_MAX} members together"
-    return Reason(Code.LIMIT, cause, "--remove faulty members or spares first")
+    return Reason(Code.LIMIT, cause, "remove faulty members or spares first")

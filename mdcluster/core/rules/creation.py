@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import (
     ARRAYS_MAX,
     MEMBERS_MAX,
@@ -17,6 +18,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.bad_sectors import look_again
 from mdcluster.core.rules.geometry import data_sets, pages_needed, redundant
+from mdcluster.core.rules.hints import destroy, end_snapshot, set_free
 from mdcluster.core.rules.site_loss import unfenced_problem
 from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_problem, name_problem
 
@@ -106,17 +108,21 @@ def taken(name: str, others: Iterable[ArrayState]) -> str:
         return ""
     return Reason(
         Code.CONFLICT,
-        f"the name is taken by another array of this cluster{_idle(owner, ' its members')}",
+        Hint("the name is taken by another array of this cluster", _idle(owner)),
     )
 
 
-def _idle(state: ArrayState, what: str) -> str:
+def _idle(state: ArrayState) -> str:
     """What helps against an array that is in the way."""
     if state.active:
         return ""
-    return (
-        f", which is stopped; to destroy that array, --zero-superblock{what}, or --forget it if "
-        "its disks are permanently lost"
+    forget = mdcadm("--forget", state.name, risky=True)
+    return Hint(
+        ", which is stopped; ",
+        destroy(state.name),
+        ", or ",
+        forget,
+        " if they are permanently lost",
     )
 
 
@@ -170,13 +176,10 @@ def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> 
     for state in arrays:
         if state.snapshot is not None and state.is_split(device):
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
-            return Reason(Code.CONFLICT, cause, "--rejoin or --forget the snapshot first")
+            return Reason(Code.CONFLICT, cause, end_snapshot(state.snapshot))
         if (member := state.member(device)) is not None:
-            return Reason(
-                Code.CONFLICT,
-                f"{path} is a member of array {state.name} ({member.state.words}): --fail and "
-                "--remove it there first, or --stop the array",
-            )
+            cause = f"{path} is a member of array {state.name} ({member.state.words})"
+            return Reason(Code.CONFLICT, cause, set_free(state, member))
         if why := unfenced_problem(state, device):
             return Reason(Code.BUSY, f"{path} was a member of array {state.name}: {why}")
     return ""
@@ -186,7 +189,7 @@ def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayStat
     """Why the device cannot be a member of an array of this component size ('' if it can)."""
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
-        return f"{new.path} is already a member of array {owner.name}{_idle(owner, '')}"
+        return Hint(f"{new.path} is already a member of array {owner.name}", _idle(owner))
     if not 0 <= new.data_offset_sectors <= SECTORS_MAX or new.data_size_sectors > SECTORS_MAX:
         return f"{new.path}: data offset or size is out of range"
     missing = size_sectors - new.data_size_sectors

@@ -30,7 +30,7 @@ def is_activation(change: Change, state: object) -> TypeGuard[StartArray]:
 
 
 def not_exclusive(name: str) -> Reason:
-    hint = Hint(run_first("--exclusive", name), ", or use --assemble and --stop")
+    hint = run_first("--exclusive", name)
     return Reason(Code.CONFLICT, f"{name} is not an exclusive array", hint)
 
 

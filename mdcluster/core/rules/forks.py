@@ -9,7 +9,7 @@ docs/adr/0024-forks.md has the argument.
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.cures import run_first
+from mdcluster.core.cures import run_first, to_stop
 from mdcluster.core.model import ZERO, AdoptArray, ArrayState, Entry, Member, MemberState
 from mdcluster.core.reasons import Code, Reason
 from mdcluster.core.rules.snapshots import in_the_way
@@ -94,7 +94,7 @@ def switch_half(
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:
         cause = f"{refused} while the array is started"
-        return Reason(Code.BUSY, cause, run_first("--stop", state.name))
+        return Reason(Code.BUSY, cause, run_first(*to_stop(state.name)))
     if state.snapshot is not None:
         return in_the_way(state.snapshot)
     fits = half.uuid == state.uuid and len(change.paths) == len(half.members)

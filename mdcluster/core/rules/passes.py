@@ -15,7 +15,7 @@ Rules of this file:
 
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint, run_first, to_start
+from mdcluster.core.cures import Hint, mdcadm, run_first, to_start
 from mdcluster.core.model import (
     LOOKING,
     ArrayState,
@@ -32,7 +32,7 @@ from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules import bad_sectors
 from mdcluster.core.rules.crash_repair import repaired_to
 from mdcluster.core.rules.geometry import end_sectors, may_look, needs_sync, positions_of, redundant
-from mdcluster.core.rules.hints import until_synced
+from mdcluster.core.rules.hints import restore_mirror, until_synced
 from mdcluster.core.rules.replacement import retire
 from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 
@@ -99,16 +99,17 @@ def _why_no_pass(state: ArrayState, change: BeginSync) -> str:
         return "there is nothing to do" if state.running else "no node runs the array"
     if due is not None:
         return Reason(Code.BUSY, f"a sync ({due}) is pending", until_synced(state))
-    return "the array has no redundancy, so there is nothing to compare; --add a member"
+    cause = "the array has no redundancy, so there is nothing to compare"
+    return Hint(cause, "; first ", restore_mirror(state))
 
 
 def stop_looking(state: ArrayState) -> ArrayState | str:
     if state.sync is None or state.sync.kind in LOOKING:
         return without_looking(state)
-    return (
-        f"{state.name}: cannot cancel {state.sync.kind}: the members differ until it is complete; "
-        "use --pause to suspend it"
+    cause = (
+        f"{state.name}: cannot cancel {state.sync.kind}: the members differ until it is complete"
     )
+    return Hint(cause, "; to suspend it, run ", mdcadm("--pause", state.name))
 
 
 def without_looking(state: ArrayState) -> ArrayState:

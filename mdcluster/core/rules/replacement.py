@@ -11,6 +11,7 @@ Rules of this file (as md's want_replacement):
 
 from dataclasses import replace
 
+from mdcluster.core.cures import DEVICE, Hint, run_first
 from mdcluster.core.model import ArrayState, Member, MemberState, ReplaceMember
 from mdcluster.core.reasons import Code, Reason
 
@@ -27,7 +28,8 @@ def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
     if present is not None:
         if change.by in (None, present.device):
             return present
-        return f"{refused}: {present.device} is already replacing it; --fail that device first"
+        hint = run_first(state.name, "--fail", present.device)
+        return Hint(f"{refused}: {present.device} is already replacing it; ", hint)
     spares = [m for m in state.members if m.state is MemberState.SPARE]
     if change.by is not None:
         spares = [m for m in spares if m.device == change.by]
@@ -37,7 +39,7 @@ def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
             if change.by is None
             else f"{change.by} is not a spare of this array"
         )
-        return f"{refused}: {what}; --add one first"
+        return Hint(f"{refused}: {what}; ", run_first(state.name, "--add-spare", DEVICE))
     new = min(spares, key=lambda m: (m.site != old.site, m.number))
     return replace(new, role=old.role, state=MemberState.RECOVERING, replacement=True)
 

@@ -18,7 +18,7 @@ Rules of this file:
 
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint, mdcadm, run_first
+from mdcluster.core.cures import DEVICE, Hint, mdcadm, run_first
 from mdcluster.core.model import (
     LOOKING,
     ArrayState,
@@ -72,16 +72,15 @@ def _raid_disks_problem(state: ArrayState, wanted: int, force: bool) -> str:
     if state.sync is not None:
         return _under_way(state)
     if any(m.replacement for m in state.members):
-        return Reason(
-            Code.BUSY,
-            "a member is being replaced; --wait for that, or --fail its replacement first",
-        )
+        return Reason(Code.BUSY, "a member is being replaced", until_synced(state))
     faulty = [m.device for m in state.members if m.state is MemberState.FAULTY]
     if faulty:
         return Hint(f"{', '.join(faulty)} is faulty; ", run_first(state.name, "--remove", "failed"))
     surplus = len(_in_use(state)) - wanted
     if surplus > 0:
-        return f"{wanted + surplus} members are in use; --fail and --remove {surplus} of them first"
+        cure = mdcadm(state.name, "--fail", DEVICE, "--remove", DEVICE)
+        cause = f"{wanted + surplus} members are in use"
+        return Hint(cause, "; first run ", cure, f" for {surplus} of them")
     return ""
 
 
@@ -138,11 +137,11 @@ def _size_problem(state: ArrayState, size: int) -> str:
         return Reason(Code.CONFLICT, cause, hint)
     limit = size_limit_sectors(state, head_bits=SLOT_HEAD_BITS)
     if size > limit:
-        return Reason(
-            Code.LIMIT,
-            f"the bitmaps cover at most {limit // 2}K (bitmap chunk "
-            f"{state.bitmap_chunk_sectors // 2}K); raise that with --grow --bitmap-chunk",
-        )
+        chunk_kib = state.bitmap_chunk_sectors // 2
+        cause = f"the bitmaps cover at most {limit // 2}K (bitmap chunk {chunk_kib}K)"
+        needed_kib = chunk_kib << ((size - 1) // max(limit, 1)).bit_length()
+        hint = run_first("--grow", state.name, f"--bitmap-chunk={needed_kib}K")
+        return Reason(Code.LIMIT, cause, hint)
     return ""
 
 

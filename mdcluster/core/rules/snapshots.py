@@ -8,7 +8,7 @@ as FAULTY, which keeps every other array and `--zero-superblock` away from it.
 from collections.abc import Iterable
 from dataclasses import replace
 
-from mdcluster.core.cures import Hint, mdcadm, run_first
+from mdcluster.core.cures import NODE, Hint, run_first
 from mdcluster.core.model import (
     NODES_MAX,
     ArrayChange,
@@ -31,7 +31,7 @@ from mdcluster.core.model import (
 from mdcluster.core.reasons import Code, Reason, prefixed
 from mdcluster.core.rules.creation import taken
 from mdcluster.core.rules.geometry import needs_sync, vacant_roles
-from mdcluster.core.rules.hints import until_synced
+from mdcluster.core.rules.hints import add_mirror, end_snapshot, restore_mirror, until_synced
 from mdcluster.core.rules.statecheck import name_problem
 
 _GONE = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
@@ -50,7 +50,8 @@ def new_snapshot(
         return f"{context}: {change.device} is not an active member; name one that is in sync"
     if state.raid_disks == 2 and not force:
         cause = f"{context}: it would have no redundancy until the rejoin is complete"
-        return Reason(Code.NEEDS_FORCE, cause, "add a third mirror with --grow, or use --force")
+        hint = Hint("add a third mirror with ", add_mirror(state), ", or use --force")
+        return Reason(Code.NEEDS_FORCE, cause, hint)
     return Snapshot(change.snapshot, change.name, member.device, member.role, change.now_s)
 
 
@@ -62,9 +63,9 @@ def _array_problem(state: ArrayState) -> str:
     if kind := state.sync.kind if state.sync else needs_sync(state):
         return Reason(Code.BUSY, f"a sync ({kind}) is unfinished", until_synced(state))
     if state.degraded:
-        return Reason(Code.CONFLICT, "it is degraded", "--re-add or replace the missing member")
+        return Reason(Code.CONFLICT, "it is degraded", Hint("first ", restore_mirror(state)))
     if state.raid_disks == 1:
-        return Reason(Code.LAST_COPY, "it has only one member", "add a mirror with --grow")
+        return Reason(Code.LAST_COPY, "it has only one member", Hint("run ", add_mirror(state)))
     if not state.trusts_bitmap:
         return Reason(
             Code.CONFLICT, "it has no bitmap", run_first("--grow", state.name, "--bitmap=internal")
@@ -74,8 +75,7 @@ def _array_problem(state: ArrayState) -> str:
 
 def in_the_way(snapshot: Snapshot) -> Reason:
     cause = f"{snapshot.device} is split off as snapshot {snapshot.name}"
-    hint = Hint(run_first("--rejoin", snapshot.name), ", or ", mdcadm("--forget", snapshot.name))
-    return Reason(Code.CONFLICT, cause, hint)
+    return Reason(Code.CONFLICT, cause, end_snapshot(snapshot))
 
 
 def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
@@ -94,7 +94,7 @@ def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
     if snapshot is None or snapshot.uuid != uuid:
         return _GONE
     if snapshot.readers and not force:
-        hint = f"mdcadm --detail {snapshot.name} shows where; --stop it there"
+        hint = run_first("--stop", snapshot.name, node=NODE)
         return Reason(Code.BUSY, f"snapshot {snapshot.name} is in use", hint)
     return ""
 

@@ -8,6 +8,7 @@ UUID is bound to at most one line.
 from dataclasses import replace
 from hashlib import blake2b
 
+from mdcluster.core.cures import Hint, mdcadm
 from mdcluster.core.model import (
     ARRAYS_MAX,
     CLUSTER_KEY,
@@ -102,8 +103,11 @@ def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
         )
     if voter.node is not None and not change.replace:
         return Refused(
-            f"{change.name} is bound to {voter.node}; if that node's state directory is "
-            f"permanently lost, re-admit it with 'mdcadm --admit {change.name}'"
+            Hint(
+                f"{change.name} is bound to {voter.node}; if that node's state directory is "
+                "permanently lost, run ",
+                mdcadm("--admit", change.name, risky=True),
+            )
         )
     if voter.node is not None:
         return _unbind(state, voter)

@@ -301,7 +301,7 @@ def test_numbers_out_of_room_are_taken_where_free() -> None:
 
 def test_add_is_refused() -> None:
     state = change(mirror(), fail(A))
-    assert "--re-add it" in refusal(state, AddMember(ARRAY, new(A)))
+    assert "run mdcadm md0 --re-add" in refusal(state, AddMember(ARRAY, new(A)))
     assert "already a member (in sync)" in refusal(state, AddMember(ARRAY, new(B)))
     assert "1024K missing" in refusal(state, AddMember(ARRAY, new(C, size_sectors=63 * MIB)))
     many = mirror()
@@ -326,12 +326,12 @@ def test_what_a_member_shows_when_it_fails_is_on_record() -> None:
 
 
 def test_re_add_is_refused() -> None:
-    assert "use --add" in refusal(mirror(), re_add(C))
+    assert "run mdcadm md0 --add" in refusal(mirror(), re_add(C))
     assert "already in sync" in refusal(mirror(), re_add(A))
     assert "already spare" in refusal(mirror(spares=1), re_add(C))
     assert "taken over" in refusal(change(mirror(spares=1), fail(A)), re_add(A))
     spare = change(mirror(spares=1), RemoveMember(ARRAY, C))
-    assert "use --add" in refusal(spare, re_add(C))
+    assert "run mdcadm md0 --add" in refusal(spare, re_add(C))
 
 
 def test_a_removed_member_may_be_re_added_while_its_role_is_vacant() -> None:
@@ -361,7 +361,7 @@ def test_so_may_what_was_faulty_when_a_life_ended_beside_one_copy() -> None:
 def test_a_removed_member_is_forgotten_with_its_bits() -> None:
     removed = change(mirror(spares=1), RemoveMember(ARRAY, C), fail(A), RemoveMember(ARRAY, A))
     taken = change(removed, AddMember(ARRAY, new(D)))
-    assert taken.removed == () and "use --add" in refusal(taken, re_add(A))
+    assert taken.removed == () and "run mdcadm md0 --add" in refusal(taken, re_add(A))
     unequal = change(mirror(raid_disks=3, clean=False), fail(A), RemoveMember(ARRAY, A))
     assert unequal.removed == ()
     small = replace(removed, size_sectors=removed.size_sectors // 2)

@@ -99,7 +99,7 @@ def test_the_other_member_is_not_the_last_copy_while_the_old_one_is_there() -> N
 @pytest.mark.parametrize(
     ("state", "wish", "words"),
     [
-        (mirror(), ReplaceMember(ARRAY, A), "there is no spare; --add one first"),
+        (mirror(), ReplaceMember(ARRAY, A), "there is no spare; run mdcadm md0 --add-spare DEVICE"),
         (mirror(spares=1), ReplaceMember(ARRAY, D), "No such device"),
         (mirror(spares=1), ReplaceMember(ARRAY, C), "it is spare, only a member in sync"),
         (mirror(spares=1), ReplaceMember(ARRAY, A, B), "dev-b is not a spare of this array"),

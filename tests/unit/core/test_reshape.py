@@ -95,7 +95,7 @@ def test_one_copy_is_enough_if_it_is_meant() -> None:
         (mirror(level=10, raid_disks=4), 6, "cannot be reshaped"),
         (mirror(), 0, "takes 1 to 32"),
         (mirror(), 33, "takes 1 to 32"),
-        (mirror(raid_disks=3), 2, "3 members are in use; --fail and --remove 1 of them"),
+        (mirror(raid_disks=3), 2, "3 members are in use; first run mdcadm md0 --fail DEVICE"),
         (
             change(mirror(raid_disks=3), gone(A)[0]),
             2,

@@ -248,11 +248,11 @@ def test_what_is_assembled_under_a_wrong_name_tells_whose_it_is() -> None:
             build.assemble(AssembleArgs("p", name, (A,)), (kit.mirror(),), looks)
         return str(caught.value)
 
-    assert "start it by its name: mdcadm -A /dev/md/data" in said("nope", ours)
+    assert "start it by its name: mdcadm --assemble data" in said("nope", ours)
     assert "a member of the plain array home:0 (" in said("data", plain)
     assert said("data", alien, images.header()).endswith("of cluster lab")
     assert "mdcadm" not in said("nope", alien)
-    with pytest.raises(RequestError, match="is called data; start it by its name: mdcadm -A"):
+    with pytest.raises(RequestError, match="is called data; start it by its name: mdcadm --assemble"):
         build.assemble(AssembleArgs("p", "0", (), kit.ARRAY), (kit.mirror(),), {})
 
 
@@ -320,7 +320,7 @@ def test_add_of_a_member_tells_what_to_do_instead() -> None:
     shown = replace(images.superblock(), set_uuid=UUID(kit.ARRAY), device_uuid=UUID(failed))
     looks = {A: replace(kit.seen(A), superblock=shown)}
     with pytest.raises(
-        RequestError, match=r"already a member \(faulty\); --re-add it, or --remove"
+        RequestError, match=r"already a member \(faulty\); run mdcadm data --re-add"
     ):
         build.add(MemberArgs("p", "data", A), (state,), looks)
 
@@ -409,7 +409,7 @@ def test_grow() -> None:
         ({}, "either a number"),
         ({"raid_disks": 3, "size_max": True}, "at the same time"),
         ({"size_max": True, "size_sectors": 8}, "at the same time"),
-        ({"size_max": True, "devices": (C,)}, "--grow --size cannot add devices"),
+        ({"size_max": True, "devices": (C,)}, "of size cannot add devices"),
         ({"raid_disks": 3, "devices": (C, C)}, "named twice"),
         ({"raid_disks": 3, "devices": ("x",)}, "not an absolute device path"),
     ):

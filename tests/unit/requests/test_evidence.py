@@ -77,7 +77,7 @@ def test_a_last_copy_that_is_back_needs_a_restart():
     node = Node()
     for _ in range(2):
         node.after(1000, unread=[A, B], back=[A])
-    restart = f"mdcadm --stop {STATE.name}, then mdcadm --assemble {STATE.name}"
+    restart = f"mdcadm --stop {STATE.name} --all-nodes, then mdcadm --assemble {STATE.name}"
     assert [[*map(str, wait.cures)] for wait in node.waits] == [[restart], []]
 
 

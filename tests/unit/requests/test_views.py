@@ -134,7 +134,7 @@ def test_arrays_and_their_members() -> None:
     assert seen.events == 3 << 32 | 4 and seen.state is ArrayWord.CLEAN
     late = Waiting("data", "n2 has not applied the change", 0, "apply", ("n2",), "it has")
     assert seen.waiting == (late,)
-    assert views.started(view, state) == ("data", ("n0", "n1", "n2"), 1, 2, 0, 0, "")
+    assert views.started(view, state) == ("data", ("n0", "n1", "n2"), 1, 2, 0, 0, "", ())
 
 
 def test_an_array_is_called_as_the_kernel_does_here() -> None:

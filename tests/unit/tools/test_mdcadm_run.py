@@ -266,12 +266,14 @@ def test_fence_ack_promises_no_more_than_the_daemon(run: Run, path: Path) -> Non
 
 
 def test_assemble_tells_that_the_array_runs_elsewhere_only(run: Run, path: Path) -> None:
-    with FakeDaemon(path, answers(GOOD | {"assemble": Started("old", ("b", "c"), 2, 2)})):
+    with FakeDaemon(
+        path, answers(GOOD | {"assemble": Started("old", ("b",), 2, 2, pending=("a", "c"))})
+    ):
         assert run("-A old") == (
             0,
             "",
             "mdcadm: /dev/md/old has been started with 2 drives.\nmdcadm: /dev/md/old is not "
-            "running on this node (a) yet; see --why\n",
+            "running on a, c yet; see --why\n",
         )
 
 

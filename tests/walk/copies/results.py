@@ -23,6 +23,11 @@ def _has(rig, detail, args, *states):
     return args["device"] in [str(disk.path) for disk in rig.members(detail, *states)]
 
 
+def _everywhere(holds):
+    """holds: takes the array and the command's arguments."""
+    return lambda rig, node, args: all(holds(x, args) for x in (rig.detail(), *_on_runners(rig)))
+
+
 def _failed(rig, node, args):
     in_use = MemberWord.IN_SYNC, MemberWord.RECOVERING
     return not any(_has(rig, one, args, *in_use) for one in (rig.detail(), *_on_runners(rig)))
@@ -47,10 +52,36 @@ def _started(rig, node, args):
     return node in serving or (serving and rig.lost_paths)
 
 
-def _resized(rig, node, args):
+def _has_shape(detail, args):
+    wanted_sectors = args.get("bitmap_chunk_sectors")
+    if wanted_sectors or args.get("bitmap") == "internal":
+        return detail.bitmap and wanted_sectors in (None, detail.bitmap.chunk_sectors)
+    return args.get("raid_disks") in (None, detail.raid_disks) and not (
+        args.get("bitmap") == "none" and detail.bitmap
+    )
+
+
+def _grown(rig, node, args):
     detail = rig.detail()
+    if not _everywhere(_has_shape)(rig, node, args):
+        return False
     wanted_sectors = args.get("size_sectors", detail.size_sectors)
     return {rig.size_bytes(one) for one in detail.running} <= {wanted_sectors * 512, 0}
+
+
+def _replaced(rig, node, args):
+    """A small copy may be over already."""
+    has_begun = _everywhere(lambda detail, _: any(m.replacement for m in detail.members))
+    return has_begun(rig, node, args) or rig.within(10, lambda: _failed(rig, node, args))
+
+
+def _managed(rig, node, args):
+    last = {step.device: step.verb for step in args["steps"]}
+    return all(RESULTS[verb](rig, node, {"device": device}) for device, verb in last.items())
+
+
+def _erased(rig, node, args):
+    return not any(disk.superblock for disk in rig.disks if str(disk.path) == args["device"])
 
 
 def _shut_down(rig, node, args):
@@ -67,10 +98,32 @@ RESULTS = {
     Verb.ASSEMBLE: _started,
     Verb.ACTIVATE: _started,
     Verb.CREATE: _started,
-    Verb.GROW: _resized,
+    Verb.ADOPT: _started,
+    Verb.DEACTIVATE: lambda rig, node, args: not rig.size_bytes(node),
+    Verb.GROW: _grown,
+    Verb.REPLACE: _replaced,
+    Verb.MANAGE: _managed,
+    Verb.ERASE: _erased,
+    Verb.READONLY: _everywhere(lambda detail, args: detail.readonly),
+    Verb.READWRITE: _everywhere(lambda detail, args: not detail.readonly),
+    Verb.EXCLUSIVE: _everywhere(lambda detail, args: detail.exclusive),
+    Verb.SHARED: _everywhere(lambda detail, args: not detail.exclusive),
+    Verb.SPLIT: _everywhere(lambda detail, args: detail.snapshot),
+    Verb.REJOIN: _everywhere(lambda detail, args: not detail.snapshot),
     Verb.FORGET: lambda rig, node, args: rig.detail() is None,
     Verb.RELEASE: lambda rig, node, args: rig.detail() is None,
-    Verb.PAUSE: lambda rig, node, args: all(one.paused_s for one in _on_runners(rig)),
-    Verb.RESUME: lambda rig, node, args: not any(one.paused_s for one in _on_runners(rig)),
+    Verb.PAUSE: _everywhere(lambda detail, args: detail.paused_s),
+    Verb.RESUME: _everywhere(lambda detail, args: not detail.paused_s),
     Verb.SHUTDOWN: _shut_down,
+}
+UNCHECKED = {
+    Verb.ACTION: "a check of so small an array may be over before anyone looks",
+    Verb.TRANSFER: "the cluster may move the role again at once",
+    **dict.fromkeys(
+        (Verb.RELOAD, Verb.SYNC_SPEED), "it changes the daemons, whose settings no report shows"
+    ),
+    **dict.fromkeys(
+        (Verb.ADMIT, Verb.CONTINUE_WITHOUT, Verb.RESOLVE_FORK, Verb.FENCE_ACK, Verb.FENCE_DRILL),
+        "it needs a disaster that this rig cannot stage",
+    ),
 }

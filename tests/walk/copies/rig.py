@@ -126,7 +126,7 @@ class Rig(ExitStack):
 
     def send(self, node, verb, wait_s=LIMIT_S, /, **args):
         if verb not in (Verb.CREATE, Verb.ADOPT, Verb.ERASE, Verb.TRANSFER, Verb.SHUTDOWN):
-            args["array"] = self.name
+            args.setdefault("array", self.name)
         return self.admin.change(node, verb, args, wait_s)
 
     def run(self, node, verb, /, **args):

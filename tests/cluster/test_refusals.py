@@ -1,0 +1,128 @@
+"""The first cure of a refusal works, as `mdcadm --json` prints it."""
+
+import io
+import json
+from contextlib import redirect_stderr, redirect_stdout
+
+import pytest
+
+from mdcluster.core.cures import DEVICE
+from mdcluster.tools import mdcadm
+from tests.cluster.test_good_copies import Mirror
+from tests.walk.copies.rig import Rig
+from tests.walk.report import Report
+
+pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+
+THREE = "--grow r -n3 --add d2; --wait r"
+DEGRADED = "r --fail d1"
+SPLIT = f"{THREE}; --split r d2 --name snap"
+NEW = "--create other -l1 -n2 --run --data-offset=4M"
+
+# Each row: the commands that lead to the refusal; the refused one; what DEVICE stands for.
+FIRST = [
+    ("", "--zero-superblock d1", ""),
+    (DEGRADED, "--zero-superblock d1", ""),
+    (DEGRADED, "--zero-superblock d0", ""),
+    ("", f"{NEW} d1 d2", ""),
+    ("--stop r --all-nodes", f"{NEW} d0 d2", "d0"),
+    ("", "r --replace d0", "d2"),
+    ("", "--activate r", ""),
+    (THREE, "--grow r -n2", "d2"),
+    (DEGRADED, "--grow r -n3", ""),
+    (DEGRADED, "--action=check r", ""),
+    (f"{DEGRADED}; wipe d1; r --remove faulty", "--action=check r", "d2"),
+    (DEGRADED, "--release r", ""),
+    (DEGRADED, "r --fail d0", "d2"),
+    ("", "--split r --name snap", "d2"),
+    (DEGRADED, "--split r --name snap --force", ""),
+    ("--grow r --bitmap=none", "--split r --name snap --force", ""),
+    (SPLIT, "--zero-superblock d2", ""),
+    (SPLIT, "--release r", ""),
+    (f"{SPLIT}; --assemble snap", "--rejoin snap", ""),
+    (f"{DEGRADED}; --pause r", "r --re-add d1", ""),
+]
+"""After the cure, the refused command succeeds."""
+
+INSTEAD = [
+    (DEGRADED, "r --add d1", ""),
+    (f"{DEGRADED}; wipe d1", "r --re-add d1", ""),
+    (f"{DEGRADED} --remove d1", "r --fail d1", ""),
+    ("", "--assemble --readonly r", ""),
+    ("--stop r --all-nodes", "--assemble other d0 d1", ""),
+    (f"{DEGRADED}; --stop r --all-nodes", "--assemble r d1", ""),
+    ("", "--forget r", ""),
+    ("--stop r --all-nodes", "--forget r", "d0"),
+]
+"""The cure takes the place of the refused command."""
+CURES_MAX = 3
+
+
+class Shell:
+    def __init__(self, rig):
+        self.rig, self.mirror = rig, Mirror(rig, exclusive=False)
+        self.paths = {disk.name: str(disk.path) for disk in rig.disks}
+
+    def run(self, words, node=""):
+        """The refusal, if there is one."""
+        words = [self.paths.get(word, word) for word in words]
+        socket = self.rig.nodes[node or "a"].socket
+        with redirect_stdout(out := io.StringIO()), redirect_stderr(err := io.StringIO()):
+            mdcadm.main([*words, "--json", f"--socket={socket}"])
+        assert out.getvalue(), err.getvalue()
+        results = json.loads(out.getvalue()).get("results", ())
+        return next((one for one in results if one.get("state") == "refused"), None)
+
+    def refusal_after(self, setup, command):
+        for words in map(str.split, filter(None, setup.split(";"))):
+            if words[0] == "wipe":
+                self.mirror.overwrite(self.rig.disks[int(words[1][1])], "zeroed")
+            else:
+                assert not self.run(words)
+        refusal = self.run(command.split())
+        assert refusal
+        return refusal
+
+    def follow(self, refusal, device, depth=0):
+        assert refusal.get("cures") and depth < CURES_MAX, refusal
+        cure = refusal["cures"][0]
+        for _, *arguments in cure["commands"]:
+            words = [device if word == DEVICE else word for word in arguments]
+            if next_one := self.run(words, cure["node"]):
+                self.follow(next_one, device, depth + 1)
+                return
+
+
+@pytest.fixture
+def shell(tmp_path):
+    with Rig(tmp_path, Report(io.StringIO())) as rig:
+        yield Shell(rig)
+
+
+@pytest.mark.parametrize(("setup", "command", "device"), FIRST)
+def test_the_cure_removes_the_refusal(shell, setup, command, device):
+    refusal, seen = shell.refusal_after(setup, command), []
+    while refusal:
+        assert refusal["text"] not in seen and len(seen) < CURES_MAX, refusal
+        seen.append(refusal["text"])
+        shell.follow(refusal, device)
+        shell.mirror.settle()
+        refusal = shell.run(command.split())
+
+
+@pytest.mark.parametrize(("setup", "command", "device"), INSTEAD)
+def test_the_cure_succeeds_in_place_of_the_command(shell, setup, command, device):
+    shell.follow(shell.refusal_after(setup, command), device)
+
+
+def test_a_start_names_the_nodes_that_it_did_not_reach(shell, capsys):
+    rig = shell.rig
+    assert not shell.run(["--stop", "r"])
+    absent = next(node for node in "bc" if node != rig.writer())
+    rig.nodes.kill(absent)
+    create = [shell.paths.get(word, word) for word in f"{NEW} d2 d3".split()]
+    for words in (["--assemble", "r"], create):
+        assert mdcadm.main([*words, "--json", f"--socket={rig.nodes['a'].socket}"]) == 0
+        out, err = capsys.readouterr()
+        assert json.loads(out)["results"][0]["pending"] == [absent]
+        assert f"is not running on {absent} yet" in err
