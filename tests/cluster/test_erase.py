@@ -75,7 +75,7 @@ def test_a_stopped_array_goes_with_its_last_copy(
 
         assert said(follower, ERASE, named[0])[0] == 0
         code, _, err = said(follower, "--create", "/dev/md/r", "-l1", "-n1", "-f", named[1])
-        assert code == 1 and "which is stopped; to destroy that array, --zero-" in err
+        assert code == 1 and "which is stopped; to destroy r, run mdcadm --zero-" in err
         assert said(follower, "--pause", "/dev/md/r")[0] == 0  # or the spare may recover in time
         assert said(follower, "--assemble", "--run", "/dev/md/r")[0] == 0
         cluster.stop_array("r")
@@ -100,7 +100,7 @@ def test_an_array_whose_disks_are_gone_gives_its_name_back(
         node = cluster.living[0]
         create = ("--create", "r", "-l1", "-n2", *map(str, images[2:]))
         code, _, err = said(node, *create)
-        assert code == 1 and "if its disks are permanently lost" in err
+        assert code == 1 and "if they are permanently lost" in err
         code, _, err = said(node, "--forget", "r")
         assert code == 1 and "still sees member" in err
         images[1].unlink()

@@ -21,7 +21,7 @@ def test_the_refusal_of_a_forced_start_names_steps_that_work(tmp_path):
         lost.unlink()
         refused = mdcadm(cluster, "a", "--assemble", "--force", "--run", "/dev/md/r", str(faulty))
         assert refused.returncode == 1
-        assert "--forget r, then --adopt --force" in refused.stderr
+        assert "--forget r, then mdcadm --adopt --force" in refused.stderr
         done(mdcadm(cluster, "a", "--forget", "r"))
         done(mdcadm(cluster, "a", "--adopt", "--force", str(faulty)))
         cluster.until_running("r", "a")

@@ -252,7 +252,9 @@ def test_what_is_assembled_under_a_wrong_name_tells_whose_it_is() -> None:
     assert "a member of the plain array home:0 (" in said("data", plain)
     assert said("data", alien, images.header()).endswith("of cluster lab")
     assert "mdcadm" not in said("nope", alien)
-    with pytest.raises(RequestError, match="is called data; start it by its name: mdcadm --assemble"):
+    with pytest.raises(
+        RequestError, match="is called data; start it by its name: mdcadm --assemble"
+    ):
         build.assemble(AssembleArgs("p", "0", (), kit.ARRAY), (kit.mirror(),), {})
 
 
