@@ -275,7 +275,7 @@ def attach(args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish
     former = None
     if seen.device is not None and seen.array == state.uuid:
         former = state.former(seen.device)
-    if seen.plain or seen.other_cluster:
+    if seen.plain or seen.other_cluster or seen.lost_header:
         former = None
     if former is None or seen.stamp is None or seen.stamp < former.left_at:
         return add(args, arrays, looks)

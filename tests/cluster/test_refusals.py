@@ -47,6 +47,7 @@ FIRST = [
 INSTEAD = [
     (DEGRADED, "r --add d1", ""),
     (f"{DEGRADED}; wipe d1", "r --re-add d1", ""),
+    (f"{DEGRADED}; scribble d1", "r --re-add d1", ""),
     (f"{DEGRADED} --remove d1", "r --fail d1", ""),
     ("", "--assemble --readonly r", ""),
     ("--stop r --all-nodes", "--assemble other d0 d1", ""),
@@ -56,6 +57,7 @@ INSTEAD = [
 ]
 """The cure takes the place of the refused command."""
 CURES_MAX = 3
+DAMAGE = {"wipe": "zeroed", "scribble": "overwritten behind the superblock"}
 
 
 class Shell:
@@ -75,8 +77,8 @@ class Shell:
 
     def refusal_after(self, setup, command):
         for words in map(str.split, filter(None, setup.split(";"))):
-            if words[0] == "wipe":
-                self.mirror.overwrite(self.rig.disks[int(words[1][1])], "zeroed")
+            if words[0] in DAMAGE:
+                self.mirror.overwrite(self.rig.disks[int(words[1][1])], DAMAGE[words[0]])
             else:
                 assert not self.run(words)
         refusal = self.run(command.split())
