@@ -72,7 +72,11 @@ class Administrator:
         disk = any(DEVICE in command for command in cure.commands) and self._new_disk()
         for command in cure.commands:
             words = [str(disk.path) if word == DEVICE else word for word in command]
-            if refusal := self._run(cure.node or rig.nodes.awake[0], words):
+            added = {one: one.superblock for one in rig.disks if str(one.path) in words}
+            refusal = self._run(cure.node or rig.nodes.awake[0], words)
+            for one, before in added.items():
+                one.note_new_member(before)
+            if refusal:
                 cures = [build(Cure, one, "cure") for one in refusal.get("cures", ())]
                 if cures and not cures[0].risky:
                     self.follow(cures[0])

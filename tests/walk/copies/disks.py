@@ -57,6 +57,12 @@ class Disk:
         self.damaged = False  # someone else wrote to it, and it has not been a new member since
         self.former_uuid = ""  # as a member, before that
 
+    def note_new_member(self, before):
+        """A recovery ends the damage of a disk that has become a new member since `before`."""
+        after = self.superblock
+        if after and (not before or before.device_uuid != after.device_uuid):
+            self.damaged = False
+
     def __repr__(self):
         return self.name
 

@@ -384,9 +384,7 @@ class Steps:
         done = self.does(
             self.rng.choice((Verb.ADD, Verb.ATTACH)), device=str(disk.path), force=True
         )
-        after = disk.superblock
-        if after and (not before or before.device_uuid != after.device_uuid):
-            disk.damaged = False
+        disk.note_new_member(before)
         return done
 
     def repair(self):
