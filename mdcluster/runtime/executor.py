@@ -76,7 +76,14 @@ from mdcluster.core.events import (
 from mdcluster.core.model import ArrayId, ArrayState, DeviceId, Doubt
 from mdcluster.core.ranges import Ranges
 from mdcluster.core.reasons import Code, reason_of
-from mdcluster.md.driver import ArrayStatus, HungError, MdDriver, MemberLostError, SlidingSync
+from mdcluster.md.driver import (
+    ArrayStatus,
+    CheckedSync,
+    HungError,
+    MdDriver,
+    MemberLostError,
+    SlidingSync,
+)
 from mdcluster.md.gated import GatedDriver
 from mdcluster.members import Members
 from mdcluster.members.errors import AdoptedError
@@ -133,6 +140,8 @@ class Executor:
             ownership.on_adopted = self._on_adopted
             ownership.expected, ownership.on_overwritten = members.expected, self._on_overwritten
             self._queues.put(("ownership",), ownership.poll)
+            if isinstance(driver, CheckedSync):
+                driver.check_sources_with(ownership.overwritten)
         for array in self._unchecked:
             self._arrays.inherit(array)
         self._not_started: dict[ArrayId, str] = {}  # why the last StartSync failed

@@ -8,10 +8,11 @@ root, no module. Every running array is a block device for NBD clients on the un
 import asyncio
 import logging
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -88,6 +89,7 @@ class EmbeddedDriver:
             raise ValueError("deadline and clear time must be positive")
         self._nbd_dir = nbd_dir
         self._gate_check = gate_check
+        self._find_foreign_write: Callable[[ArrayId], Awaitable[str]] | None = None
         self._clear_after_s = bitmap_clear_ms / 1000
         self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone, before_write)
         self._listeners: list[DriverEvents] = []
@@ -424,6 +426,9 @@ class EmbeddedDriver:
 
     # --- syncs --------------------------------------------------------------------------------
 
+    def check_sources_with(self, find_foreign_write: Callable[[ArrayId], Awaitable[str]]) -> None:
+        self._find_foreign_write = find_foreign_write
+
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
         """DriverError if one was started and not stopped, a member recovers first, or the array is
         read-only."""
@@ -444,7 +449,8 @@ class EmbeddedDriver:
                 f"array {target.name}: the bitmap has dirty chunks below position "
                 f"{position_sectors} of the {kind}"
             )
-        running.sync = Sync(target, kind, position_sectors, self._gate_check)
+        find = self._find_foreign_write and partial(self._find_foreign_write, array)
+        running.sync = Sync(target, kind, position_sectors, self._gate_check, find)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
         """DriverError if a member fails or the sync is stopped; GateShutError from the gate."""

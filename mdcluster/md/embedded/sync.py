@@ -3,10 +3,13 @@
 Each stretch is locked against local writes, read from the first member in sync and written to
 the targets, two stretches at a time so that reading and writing overlap. The gate is asked in
 the I/O thread right before each write. Nothing is copied while a failure is pending.
+
+Between a read and its write, the members are checked for foreign writes. A program that formats
+a disk begins at its front, so data that was read before a clean check is the array's.
 """
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -30,8 +33,16 @@ class Sync:
     """One started sync. Positions are sync positions (see :mod:`mdcluster.md.raid`)."""
 
     def __init__(
-        self, array: EmbeddedArray, kind: SyncKind, position_sectors: int, gate_check: GateCheck
+        self,
+        array: EmbeddedArray,
+        kind: SyncKind,
+        position_sectors: int,
+        gate_check: GateCheck,
+        find_foreign_write: Callable[[], Awaitable[str]] | None = None,
     ) -> None:
+        self._find_foreign_write = find_foreign_write
+        self._checking = asyncio.Lock()
+        self._checks_begun = self._last_clean_check = 0
         self.kind = kind
         self.position_sectors = position_sectors
         self._array = array
@@ -183,6 +194,7 @@ class Sync:
             for member in array.members.of_role(copy.role)
             if not member.in_sync
         ]
+        await self._check_sources()
         for member, at, spans in writes:
             for first, end in spans:
                 part = found.data[(first - lo) * SECTOR_BYTES : (end - lo) * SECTOR_BYTES]
@@ -191,6 +203,7 @@ class Sync:
     async def _copy(self, piece: Piece, buffer: memoryview) -> None:
         source, at = self._source(piece)
         data = await self._read(source, at, piece, buffer)
+        await self._check_sources()
         targets = self._targets(piece)
         await _all_of(self._write(member, at, data) for member, at in targets)
 
@@ -203,7 +216,18 @@ class Sync:
             differing = differing_sectors(data, other)
             self._mismatched += differing
             if differing and self.kind is SyncKind.REPAIR:
+                await self._check_sources()
                 await self._write(member, at, data)
+
+    async def _check_sources(self) -> None:
+        """One check covers all reads that ended before it began."""
+        needed = self._checks_begun + 1
+        async with self._checking:
+            if self._find_foreign_write is not None and self._last_clean_check < needed:
+                self._checks_begun += 1
+                if why := await self._find_foreign_write():
+                    raise DriverError(f"array {self._array.name}: {why}")
+                self._last_clean_check = self._checks_begun
 
     def _source(self, piece: Piece) -> tuple[Attached, int]:
         found = self._array.choose(piece, first=True)

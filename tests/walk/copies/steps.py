@@ -217,7 +217,7 @@ class Steps:
         return True
 
     def foreign_write(self):
-        """Between two syncs: no check can come between a write and the copy that races with it."""
+        """It may race with the repair of bad sectors, which runs in the background."""
         disk = self.pick(self.members())
         if self.rig.lost_paths or not self.rest():
             return False
