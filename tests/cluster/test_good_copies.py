@@ -77,6 +77,15 @@ exclusive = pytest.mark.parametrize("mirror", [True], indirect=True, ids=["exclu
 EVERY_WRITE = [pytest.param(x, marks=extended if x != "formatted" else ()) for x in FOREIGN_WRITES]
 
 
+@extended
+def test_a_member_that_is_overwritten_inside_a_window_is_not_copied(mirror):
+    rig, (d0, d1, *_) = mirror.rig, mirror.rig.disks
+    (rig.nodes[rig.writer()].base / "zero-d0").touch()
+    mirror.must(Verb.ACTION, action="repair")
+    d0.damaged = True
+    rig.until("it is failed", lambda: mirror.members(MemberWord.IN_SYNC) == [d1])
+
+
 @pytest.mark.parametrize("how", EVERY_WRITE)
 def test_an_overwritten_member_is_failed_and_never_copied(mirror, how):
     d0, d1, *_ = mirror.rig.disks

@@ -3,6 +3,7 @@
 * A read fails if it meets a sector that holds `BAD`. A write therefore repairs the sector.
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
 * While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
+* If the file `zero-IMAGE` is there, someone zeroes that image just before a sync reads it.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 """
@@ -18,6 +19,7 @@ from pathlib import Path
 BAD = b"<a bad sector>"
 BLOCK_BYTES = 4096
 SLOW_S = 0.25
+SYNC_READ_BYTES = 256 * 1024
 
 
 def install(folder):
@@ -56,6 +58,13 @@ def install(folder):
 
     def preadv(fd, buffers, offset, *flags):
         check_path(images.get(fd))
+        if (
+            len(buffers[0]) >= SYNC_READ_BYTES
+            and (mark := folder / f"zero-{images.get(fd)}").exists()
+        ):
+            mark.unlink(missing_ok=True)
+            with open(f"/proc/self/fd/{fd}", "r+b") as image:
+                image.write(bytes(os.fstat(fd).st_size))
         count = real_preadv(fd, buffers, offset, *flags)
         if images.get(fd) and BAD in bytes(buffers[0][:count]):
             raise OSError(errno.EIO, "Input/output error (bad sector)")
