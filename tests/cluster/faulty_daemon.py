@@ -9,6 +9,8 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
   (SIGSTOP, by itself) right between the check of the lease and the write; the file is gone then.
   Once the process goes on, that write waits as many milliseconds as the file says.
 * ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
+* ``hold-copy``: a sync writes as many stretches as it says, and the next when it is gone.
+  It creates ``copy-held`` when it begins to wait.
 * ``slow-journal``: the same for every write to the journal.
 * ``cut``: while it is there, every message from a peer is dropped.
 * ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
@@ -27,6 +29,7 @@ in the directory that the environment variable MDCLUSTER_FAULTS names:
 
 import asyncio
 import errno
+import itertools
 import json
 import os
 import signal
@@ -62,6 +65,7 @@ class Recorder:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self._stretches = itertools.count(1)
         self._fd = os.open(directory / "trace", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
     def note(self, what: str, **facts: object) -> None:
@@ -80,6 +84,18 @@ class Recorder:
         signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
         time.sleep(late_ms / 1000)
         self.note("thawed", kind=kind)
+
+    def hold_if_asked(self):
+        try:
+            allowed = int((self.directory / "hold-copy").read_text())
+        except FileNotFoundError:
+            self._stretches = itertools.count(1)
+            return
+        if next(self._stretches) > allowed:
+            (self.directory / "copy-held").touch()
+            while (self.directory / "hold-copy").exists():
+                time.sleep(0.005)
+            self._stretches = itertools.count(1)
 
     def slow_s(self, kind: str) -> float:
         try:
@@ -141,6 +157,7 @@ class WatchedFaults(Faults):
             raise OSError(errno.EIO, "Input/output error (injected)", access.path)
         _medium(access, name)
         if (access.direction, access.purpose) == (Direction.WRITE, Purpose.COPY):
+            RECORDER.hold_if_asked()
             RECORDER.freeze_if_asked("copy")
             time.sleep(RECORDER.slow_s("copy"))
             RECORDER.note("copy", member=name, lo=access.lo_sectors, hi=access.hi_sectors)

@@ -18,6 +18,7 @@ from tests.cluster.proof import (
     FAST,
     PACED,
     SLOW_COPY_MS,
+    WINDOW_SECTORS,
     ProofCluster,
     assert_copied,
     assert_one_gate,
@@ -54,6 +55,12 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
         fill_with_noise(image, number)
     daemons = [cluster.proof(name) for name in cluster.daemons]
     since = marks(daemons)
+    # The resync waits there, or it could end before a slow test has armed the freeze.
+    windows = rng.randrange(1, 13)
+    held = [daemon.faults / "copy-held" for daemon in daemons]
+    for daemon in daemons:
+        (daemon.faults / "copy-held").unlink(missing_ok=True)
+        (daemon.faults / "hold-copy").write_text(str(windows))
     made = cluster.create(array, images)
     size = made.size_sectors
     blocks = spread(240, size * 512 // BLOCK_BYTES, len(daemons), number)
@@ -61,10 +68,14 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
     blocks = [block for block in blocks if block.number not in (first.number, last.number)]
     sockets = cluster.sockets(array)
     with Workload(sockets, blocks, number) as load:
-        moment = rng.randrange(size // 4 * 3)
-        old = cluster.proof(cluster.until_synced_to(array, moment).name)
+        moment = windows * WINDOW_SECTORS
+        cluster.until(lambda: any(mark.exists() for mark in held), "the resync waits")
+        old = next(one for one, mark in zip(daemons, held, strict=True) if mark.exists())
         term = old.status().term
-        old.freeze_at(kind, LATE_MS)
+        old.arm_freeze(kind, LATE_MS)
+        for daemon in daemons:
+            (daemon.faults / "hold-copy").unlink()
+        old.until_frozen()
         others = [daemon for daemon in cluster.living if daemon is not old]
         assert cluster.writer_among(others).status().term > term
         far = first if cluster.synced_to(array) > size // 2 else last
