@@ -302,13 +302,17 @@ async def begin_more_than_threads(
     await lab.write(0, b"a" * BLOCK)  # sets the bit
     queued = 2048 + 4 * BLOCK // SECTOR
 
+    begun = []
+
     def begin(access: Access) -> None:
+        begun.append(access)
         (last if access.lo_sectors == queued else first)(access)
 
     lab.before(device(1), begin, Direction.WRITE, Purpose.DATA)
     writes = [asyncio.create_task(lab.write(n * BLOCK, b"x" * BLOCK)) for n in range(5)]
     await until(lambda: lab.data_of(device(0))[: 5 * BLOCK] == b"x" * 5 * BLOCK)
     await until(lambda: lab.driver.status(ARRAY).writes_in_flight == 5)
+    await until(lambda: len(begun) == 4)
     return writes
 
 
