@@ -361,9 +361,9 @@ class Run:
                 waits.append(f"{uuid} holds writes of a failure on {host.name}")
             elif host.md.hold_all or array.hold != (0, 0):
                 waits.append(f"{uuid} is held on {host.name}")
-            applied = host.core.replica.states.get(uuid)
-            late = array is not None and applied and applied.unreadable != state.unreadable
-            waits += [f"{host.name} has not applied the unreadable sectors"] * bool(late)
+            applied = host.core.replica.states.get(uuid, state)
+            late = (applied.unreadable, applied.suspect) != (state.unreadable, state.suspect)
+            waits += [f"{host.name} has not applied the bad sectors"] * (late and array is not None)
         return waits
 
     # --- faults, administrators ----------------------------------------------------------
