@@ -22,7 +22,7 @@ for arrays with externally managed metadata; the semantics are those of a stock 
 Positions and sizes in sectors of 512 bytes. Errors are :class:`DriverError`.
 """
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Protocol, runtime_checkable
 
@@ -390,12 +390,16 @@ GateCheck = Callable[[], None]
 """Called right before each gated write; raises GateShutError when it must not happen."""
 
 
+SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]
+"""Returns why what was read from these members must not be copied, or ''."""
+
+
 @runtime_checkable
 class CheckedSync(Protocol):
     """A driver that can look for foreign writes between each read of a sync and its write."""
 
-    def check_sources_with(self, find_foreign_write: Callable[[ArrayId], Awaitable[str]]) -> None:
-        """The call returns the evidence of such a write to any member, or ''."""
+    def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
+        """Use this check in every sync that starts from now on."""
 
 
 @runtime_checkable

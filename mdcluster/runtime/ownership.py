@@ -7,9 +7,10 @@ The writer also reads those of all other arrays.
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 from mdcluster.core.model import ArrayId, DeviceId
@@ -28,6 +29,7 @@ POLL_S: Final = 1.0
 ARRAYS_PER_POLL: Final = 16
 BATCH_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
+_NO_ANSWER: Final = Probe("it does not answer")
 _Overwritten = dict[DeviceId, str]
 
 
@@ -98,15 +100,28 @@ class OwnershipWatch:
 
     async def check(self, array: ArrayId) -> None:
         """Read the members that md has open now; an adoption is reported before this returns."""
+        await self._check_opened(array)
+
+    async def overwritten(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
+        """Check the array now. Returns the evidence of a foreign write to any member, or ''.
+
+        A member in `sources` must also answer, since a disk that is being formatted is slow.
+        """
+        found = await self._check_opened(array)
+        silent = (
+            f"{self._registry.path_of(device) or device} does not answer"
+            for device in sources
+            if found.probes.get(device) is _NO_ANSWER
+        )
+        return next(chain(found.overwritten.values(), silent), "")
+
+    async def _check_opened(self, array: ArrayId) -> _Found:
+        """Unlike a batch, this waits for every read until its deadline."""
         found = _Found({}, {})
         opened = (one for one in self._members(array, found) if one.identity is not None)
         await asyncio.gather(*map(self._check_member, opened))
         self._report_overwritten(array, found.overwritten)
-
-    async def overwritten(self, array: ArrayId) -> str:
-        """Check the array now. Returns the evidence of a foreign write to any member, or ''."""
-        found = (await self._check_arrays([array]))[array]
-        return next(iter(found.overwritten.values()), "")
+        return found
 
     async def _check_arrays(self, arrays: Sequence[ArrayId]) -> dict[ArrayId, _Found]:
         found = {array: _Found({}, self._probes.get(array, {})) for array in arrays}
@@ -148,7 +163,7 @@ class OwnershipWatch:
         try:
             await self._workers.run(member.path, self._deadline_ms, partial(self._read, member))
         except AccessLateError:
-            member.found.probes[member.device] = Probe("it does not answer")
+            member.found.probes[member.device] = _NO_ANSWER
 
     def _read(self, member: _Member) -> None:
         began_s = time.monotonic()

@@ -8,7 +8,7 @@ root, no module. Every running array is a block device for NBD clients on the un
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
@@ -28,6 +28,7 @@ from mdcluster.md.driver import (
     DriverEvents,
     GateCheck,
     Identity,
+    SourceCheck,
     SyncStep,
 )
 from mdcluster.md.embedded.array import ArraySettings, EmbeddedArray
@@ -89,7 +90,7 @@ class EmbeddedDriver:
             raise ValueError("deadline and clear time must be positive")
         self._nbd_dir = nbd_dir
         self._gate_check = gate_check
-        self._find_foreign_write: Callable[[ArrayId], Awaitable[str]] | None = None
+        self._find_foreign_write: SourceCheck | None = None
         self._clear_after_s = bitmap_clear_ms / 1000
         self._io = IoSettings(write_deadline_ms, LateWrites(), faults, alone, before_write)
         self._listeners: list[DriverEvents] = []
@@ -426,7 +427,7 @@ class EmbeddedDriver:
 
     # --- syncs --------------------------------------------------------------------------------
 
-    def check_sources_with(self, find_foreign_write: Callable[[ArrayId], Awaitable[str]]) -> None:
+    def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         self._find_foreign_write = find_foreign_write
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:

@@ -9,11 +9,11 @@ a disk begins at its front, so data that was read before a clean check is the ar
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from mdcluster.core.model import LOOKING, SyncKind
+from mdcluster.core.model import LOOKING, DeviceId, SyncKind
 from mdcluster.core.ranges import Ranges, difference, union
 from mdcluster.md.driver import DriverError, GateCheck, SyncStep
 from mdcluster.md.embedded.array import EmbeddedArray
@@ -38,9 +38,10 @@ class Sync:
         kind: SyncKind,
         position_sectors: int,
         gate_check: GateCheck,
-        find_foreign_write: Callable[[], Awaitable[str]] | None = None,
+        find_foreign_write: Callable[[Collection[DeviceId]], Awaitable[str]] | None = None,
     ) -> None:
         self._find_foreign_write = find_foreign_write
+        self._sources: set[DeviceId] = set()
         self._checking = asyncio.Lock()
         self._checks_begun = self._last_clean_check = 0
         self.kind = kind
@@ -180,6 +181,7 @@ class Sync:
             copies = await array.bad_sectors.read_copies(piece, unit, Purpose.COPY)
         except OSError as error:
             raise DriverError(f"array {array.name}: read near sector {lo}: {error}") from error
+        self._sources.update(member.entry.device for member, *_ in copies)
         self._refuse_if_pending()
         listed = array.bad_sectors.unreadable
         found = salvage(lo, [data for *_, data in copies], self.kind, unit, listed)
@@ -225,7 +227,7 @@ class Sync:
         async with self._checking:
             if self._find_foreign_write is not None and self._last_clean_check < needed:
                 self._checks_begun += 1
-                if why := await self._find_foreign_write():
+                if why := await self._find_foreign_write(self._sources):
                     raise DriverError(f"array {self._array.name}: {why}")
                 self._last_clean_check = self._checks_begun
 
@@ -236,6 +238,7 @@ class Sync:
                 f"array {self._array.name}: no member in sync to copy sector"
                 f" {piece.lo_sectors} from"
             )
+        self._sources.add(found[0].entry.device)
         return found[0], found[0].at(found[1])
 
     def _targets(self, piece: Piece) -> list[tuple[Attached, int]]:

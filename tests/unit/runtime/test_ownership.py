@@ -32,11 +32,11 @@ class Disks:
             raise AdoptedError(f"{path} is adopted")
 
 
-def watch_of(disks):
+def watch_of(disks, deadline_ms=10 * LIMIT_S * 1000):
     driver = SimpleNamespace(
         arrays=lambda: ARRAYS, in_use_by=lambda array: {array + x: array + x for x in "ab"}
     )
-    watch = OwnershipWatch(disks, driver, SimpleNamespace(path_of=str), 10 * LIMIT_S * 1000)
+    watch = OwnershipWatch(disks, driver, SimpleNamespace(path_of=str), deadline_ms)
     reports = asyncio.Queue()
     watch.on_adopted = lambda *report: reports.put_nowait(report)
     return watch, reports
@@ -74,3 +74,13 @@ async def test_a_check_reports_before_it_returns():
     watch, reports = watch_of(Disks(adopted="r3b"))
     await watch.check("r3")
     assert reports.get_nowait() == ("r3", "r3b is adopted")
+
+
+async def test_only_a_source_of_a_sync_must_answer():
+    disks = Disks(adopted=None, hung="r0a")
+    watch, _ = watch_of(disks, deadline_ms=50)
+    try:
+        assert await watch.overwritten("r0", ["r0a"]) == "r0a does not answer"
+        assert await watch.overwritten("r0") == ""
+    finally:
+        disks.release.set()

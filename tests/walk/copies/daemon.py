@@ -4,6 +4,7 @@
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
 * While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
 * If the file `zero-IMAGE` is there, someone zeroes that image just before a sync reads it.
+  The image is slow from then on, as a busy disk is.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 """
@@ -65,6 +66,7 @@ def install(folder):
             mark.unlink(missing_ok=True)
             with open(f"/proc/self/fd/{fd}", "r+b") as image:
                 image.write(bytes(os.fstat(fd).st_size))
+            (folder / f"slow-{images[fd]}").touch()
         count = real_preadv(fd, buffers, offset, *flags)
         if images.get(fd) and BAD in bytes(buffers[0][:count]):
             raise OSError(errno.EIO, "Input/output error (bad sector)")
