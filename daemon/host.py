@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, sysfs_dir
+from mdcluster.blockdev import attribute, sysfs_dir, write_cache
 from mdcluster.config.settings import PARTITIONS, Settings
 from mdcluster.control.checkup import Finding, Topic, errors, warnings
 from mdcluster.fence import checks
 from mdcluster.fence.build import absent
 from mdcluster.fence.stall import longest_stall_ms, stall_warnings
 from mdcluster.md.kernel.gates import has_multipath
-from mdcluster.md.kernel.state import TESTED_KERNELS, kernel_version
+from mdcluster.md.kernel.state import OLD_MD, TESTED_KERNELS, kernel_version
 from mdcluster.members.look import candidates
 from mdcluster.members.places import PLACES, load_places
 
@@ -87,11 +87,13 @@ def _likely_members(settings: Settings) -> list[str]:
 
 def _volatile_caches(settings: Settings) -> Iterator[str]:
     """md_flush_request lets a write go without waiting for the flush that must precede it."""
-    if kernel_version() < UNORDERED_FLUSH_SINCE:
+    if kernel_version() == OLD_MD:  # vendors have backported the change to other older kernels
         return
+    since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
         yield (
-            f"volatile write cache on {', '.join(paths)}: since Linux 6.12 md does not wait for "
+            f"volatile write cache on {', '.join(paths)}: since Linux {since}, and in older vendor "
+            "kernels, md does not wait for "
             "the flush that precedes a journal commit, so a power cut of the storage can corrupt "
             "a file system; switch the cache off (for SCSI: sdparm --clear=WCE --save DISK), or "
             "see WRITE-CACHES.md for other cures"
@@ -99,10 +101,8 @@ def _volatile_caches(settings: Settings) -> Iterator[str]:
 
 
 def _has_volatile_cache(path: str) -> bool:
-    if (device := sysfs_dir(path)) is None:
-        return False
-    disk = device.parent if attribute(device, "partition") else device
-    return attribute(disk, "queue/write_cache") == "write back"
+    device = sysfs_dir(path)
+    return device is not None and write_cache(device) == "write back"
 
 
 def _fast_clock(drift_ppm: int) -> Iterator[str]:

@@ -4,8 +4,10 @@ import argparse
 import asyncio
 import json
 import logging
+import os
 import signal
 import sys
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +19,7 @@ from mdcluster.config.clusterips import (
     find_self,
     load_cluster_file,
 )
+from mdcluster.config.errors import ConfigError
 from mdcluster.config.keystore import load_key_pair
 from mdcluster.config.localhost import local_hosts
 from mdcluster.config.settings import SETTINGS_FILE, Settings, load_settings
@@ -40,10 +43,13 @@ from mdcluster.version import VERSION
 if TYPE_CHECKING:
     from mdcluster.daemon.service import Service
 
+_OTHER_IOCTL_ENCODING = ("ppc", "mips", "sparc", "alpha", "parisc")
+
 EPILOG = """\
 signals:
-  SIGTERM, SIGINT  transfer the writer role, stop the arrays and exit; kernel arrays
+  SIGTERM          transfer the writer role, stop the arrays and exit; kernel arrays
                    that are in use keep running and wait for the next daemon
+  SIGINT           the same, but announce a restart: the next daemon has 60 s to start
   SIGHUP           reload the configuration; a file with errors is ignored
 
 exit codes:
@@ -98,6 +104,11 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--provision", action="store_true", help="serve mdcadm --setup on standard input"
     )
+    made.add_argument(
+        "--guard-shutdown",
+        action="store_true",
+        help="for mdcluster-shutdown.service: fail held I/O that keeps the host from going down",
+    )
     made.add_argument("--json", action="store_true", help="with --check, --keygen or --self-test")
     made.add_argument("--version", action="version", version=f"mdclusterd {VERSION}")
     return made
@@ -114,6 +125,10 @@ def main(argv: list[str] | None = None) -> int:
         parser().error("--sites needs --sandbox; a real cluster's sites are in its settings")
     if args.rotate and not args.keygen:
         parser().error("--rotate needs --keygen")
+    if (machine := os.uname().machine).startswith(_OTHER_IOCTL_ENCODING):
+        return _fail(ConfigError(f"{machine} is not supported; use an x86_64 or aarch64 host"))
+    if args.guard_shutdown:
+        return _guard_shutdown(args)
     if args.self_test:
         return _self_test(in_json=args.json)
     return _provision(args) if args.provision else _node(args)
@@ -138,10 +153,10 @@ def _node(args: argparse.Namespace) -> int:
         return _fail(error)
     if args.check:
         return _check(settings, file, line, args)
+    take_resources()
     # This takes its time to load; mistakes in files are to be told at once.
     from mdcluster.daemon.service import Place, Service  # noqa: PLC0415
 
-    take_resources()
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
     place = Place(
         settings,
@@ -235,7 +250,7 @@ async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[M
 async def _serve(service: "Service") -> int:
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGTERM, service.ask_stop)
-    loop.add_signal_handler(signal.SIGINT, service.ask_stop)
+    loop.add_signal_handler(signal.SIGINT, service.ask_restart)
     loop.add_signal_handler(signal.SIGHUP, service.hang_up)
     fault: BaseException | None = await service.run()
     if fault is None:
@@ -248,6 +263,19 @@ def _sandbox(directory: str, *, sites: bool) -> int:
 
     try:
         run_sandbox(directory, sites=sites)
+    except MdclusterError as error:
+        return _fail(error)
+    return 0
+
+
+def _guard_shutdown(args: argparse.Namespace) -> int:
+    from mdcluster.daemon._shutdown_guard import guard_shutdown  # noqa: PLC0415
+
+    watchdog = None
+    with suppress(ConfigError):  # a mistake in the file must not keep the host up
+        watchdog = load_settings(args.config or SETTINGS_FILE, required=False).fence.watchdog
+    try:
+        guard_shutdown(watchdog)
     except MdclusterError as error:
         return _fail(error)
     return 0

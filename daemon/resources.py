@@ -14,6 +14,7 @@ DESCRIPTORS: Final = 65_536
 """32 nodes with 8 links each need over 1024, the usual limit; ZeroMQ aborts where there is none."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
 M_ARENA_MAX: Final = -8  # mallopt(3)
+_PR_SET_IO_FLUSHER: Final = 57
 PRIORITY: Final = 2
 """Before all ordinary programs, and before the daemon's own background work."""
 
@@ -23,6 +24,7 @@ def take_resources() -> None:
     _allow_descriptors()
     _limit_arenas()
     _stay_in_memory()
+    _allocate_without_io()
     _go_first()
 
 
@@ -56,6 +58,11 @@ def _stay_in_memory() -> None:
     """Memory may be short because of writes that wait for what the daemon does next: it must not
     wait for a page of its own then. mdmon does the same."""
     ctypes.CDLL(None).mlockall(MCL_ALL)
+
+
+def _allocate_without_io() -> None:
+    """An allocation must not wait for the writeback of an array that waits for the daemon."""
+    ctypes.CDLL(None).prctl(_PR_SET_IO_FLUSHER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _go_first() -> None:

@@ -34,6 +34,7 @@ from mdcluster.core.events import (
     LimitsChanged,
     Line,
     LinesChanged,
+    RestartAsked,
     ShutdownAsked,
     Tick,
     TimingChanged,
@@ -74,6 +75,7 @@ from mdcluster.fence.watchdog import NoWatchdog, Watchdog, watchdog_of
 from mdcluster.gate import Gate, boottime_ms
 from mdcluster.md.driver import DriverError, MdDriver
 from mdcluster.md.gated import GATES_LEVEL, GatedDriver
+from mdcluster.md.kernel import _helper
 from mdcluster.md.open import may_lose_bits, open_md
 from mdcluster.members import Members
 from mdcluster.members.overwritten import OverwrittenSectors
@@ -113,6 +115,7 @@ STOP_DEADLINE_S = 5.0
 """How long the core may take to stop in order; then the daemon ends all the same."""
 CLOSE_DEADLINE_S = 5.0
 SECTORS_PER_KIB = 2
+ANNOUNCED_RESTART_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +132,7 @@ class Place:
 
 
 class Service:
-    """Make it, `run` it once. Signals call `ask_stop` and `hang_up`."""
+    """Make it, `run` it once. Signals call `ask_stop`, `ask_restart` and `hang_up`."""
 
     def __init__(self, place: Place, notifier: SystemdNotifier) -> None:
         self._place = place
@@ -140,6 +143,7 @@ class Service:
         self._runtime: Runtime | None = None
         self._peers: Peers | None = None
         self._reserving: Reserving | None = None
+        self._restarts = False
         self._hung_up = False  # by a signal that came during the start
         self._reloads: set[asyncio.Task[None]] = set()
         self._quiet = True  # nothing this process sent to a device is under way
@@ -165,6 +169,10 @@ class Service:
     def ask_stop(self) -> None:
         log.info("shutdown requested")
         self._stop.set()
+
+    def ask_restart(self) -> None:
+        self._restarts = True
+        self.ask_stop()
 
     def hang_up(self) -> None:
         """SIGHUP: `reload`, whose errors are logged; during the start, at its end."""
@@ -267,8 +275,7 @@ class Service:
         here_alone = partial(alone, settings.paths.lock_dir, uuid)
         md = open_md(settings, gate.check, here_alone, ownership.before_write)
         driver, me = md.driver, Life(uuid, md.boot_id)
-        if not driver.outlives_daemon:  # else the end of this process would prove nothing
-            owned.callback(self._release, ProcessLock.hold(settings.paths.lock_dir, me))
+        self._bind_to_process(owned, driver, me)
         owned.callback(gate.shut)
         entries = [record.entry for record in store.memory.entries.values()]
         self._refuse_copy(me.node, entries)
@@ -347,6 +354,12 @@ class Service:
             me.boot_id,
         )
         return runtime, node.view
+
+    def _bind_to_process(self, owned: AsyncExitStack, driver: MdDriver, me: Life) -> None:
+        if driver.outlives_daemon:
+            owned.enter_context(_helper.running())
+        else:  # the end of this process proves the end of its arrays
+            owned.callback(self._release, ProcessLock.hold(self._settings.paths.lock_dir, me))
 
     def _member_poll(
         self, ownership: Ownership, driver: MdDriver, members: Members, node: Node
@@ -656,6 +669,8 @@ class Service:
             assert self._peers is not None
             await self._revocations.before_stop(self._place.clusterips, self._peers, self._driver)
             deadline_s += shutdown_extra_ms(len(view().states)) / 1000
+            if self._restarts:
+                runtime.feed(RestartAsked(ANNOUNCED_RESTART_MS))
             runtime.feed(ShutdownAsked())
             await asyncio.wait([ended], timeout=deadline_s)
         ended.cancel()

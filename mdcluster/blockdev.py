@@ -32,6 +32,19 @@ def is_gate(device: Path) -> bool:
     return attribute(device, "dm/name").startswith(GATE_PREFIX)
 
 
+def write_cache(device: Path) -> str:
+    """ "write back" or "write through"; a partition has its disk's."""
+    return attribute(
+        device / ".." if attribute(device, "partition") else device, "queue/write_cache"
+    )
+
+
+def stacked_on(device: Path) -> set[str]:
+    """The names of its partitions, and of all devices that are built on it or on them."""
+    above = [*device.glob("holders/*"), *(one.parent for one in device.glob("*/partition"))]
+    return {name for one in above for name in (one.name, *stacked_on(one))}
+
+
 def disks_below(device: Path) -> list[Path]:
     """The whole disks under a partition or a device-mapper stack; a disk gives itself."""
     if attribute(device, "partition"):

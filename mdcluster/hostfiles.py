@@ -16,6 +16,8 @@ SHARE = Path(__file__).parent / "share"
 COMMANDS = ("mdclusterd", "mdcadm", "mdcinspect")
 TARGETS = {
     "systemd/*": "etc/systemd/system/{}",
+    "drop-ins/mdcluster-shutdown.conf": "etc/systemd/system/shutdown.target.d/{}",
+    "generators/*": "etc/systemd/system-generators/{}",
     "udev/*": "etc/udev/rules.d/{}",
     "initramfs/*": "etc/initramfs-tools/hooks/{}",
     "dracut/*": "usr/lib/dracut/modules.d/90mdcluster/{}",

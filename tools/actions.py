@@ -449,7 +449,13 @@ class Changer:
                 self._done(step.verb, done, self._text(array, step), **what)
 
         args = manage_args(self._command)
-        reply = self._client.call(Verb.MANAGE, args, tell, dry_run=self._dry_run)
+        try:
+            reply = self._client.call(Verb.MANAGE, args, tell, dry_run=self._dry_run)
+        except RefusedError as error:
+            if not self._confirms_adding(args, error.refusal):
+                raise
+            args = args._replace(proposal=proposal(), force=True)
+            reply = self._client.call(Verb.MANAGE, args, tell)
         if self._dry_run:
             from mdcluster.tools import plan  # noqa: PLC0415
 
@@ -461,6 +467,14 @@ class Changer:
             self._done(Verb.MANAGE, reply, text, *actions, array=array)
         else:
             tell(reply)
+
+    def _confirms_adding(self, args: ManageArgs, refusal: Reason) -> bool:
+        """Only on a terminal: a script's input is not meant for mdcadm."""
+        only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
+        may_ask = os.isatty(0) and not (self._dry_run or self._command.has("json"))
+        if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):
+            return False
+        return bool(self._output.ask(refusal.cause, "Overwrite and add? "))
 
     def _text(self, array: str, step: MemberStep) -> str:
         text = _MEMBER_TEXTS[step.verb].format(
@@ -548,7 +562,7 @@ class Changer:
                 self._output.print(plan.text(reply.data, text))
             return
         self._output.say(text)
-        tells_loss = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW)
+        tells_loss = verb in (Verb.ERASE, Verb.RELEASE, Verb.GROW, Verb.ADD)
         if reply.text not in text and (tells_loss or self._command.verbosity > 0):
             self._output.say(reply.text)
         if verb in (Verb.CREATE, Verb.ASSEMBLE, Verb.ADOPT) and reply.data is not None:

@@ -52,6 +52,7 @@ class LocalHost:
             has_state=(state_dir / NODE_FILE).exists(),
             running=self.status() is not None,
             virtual=not system.run(["systemd-detect-virt", "--vm"]).code,
+            watchdog_users=tuple(system.watchdog_users()),
         )
 
     def _own_name(self) -> str:

@@ -6,7 +6,9 @@ import stat
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from glob import iglob
 from pathlib import Path
 from typing import Final
 
@@ -67,6 +69,14 @@ def replace_file(path: Path, text: str, *, private: bool = False) -> None:
             os.unlink(file.name)
             raise
     sync_dir(path.parent)
+
+
+def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
+    """Each watchdog that a program has open, with that program's name."""
+    for link in iglob(f"{proc}/[0-9]*/fd/*"):
+        with suppress(OSError):  # it has just been closed
+            if (device := os.readlink(link)).startswith("/dev/watchdog"):
+                yield device, (Path(link).parents[1] / "comm").read_text().strip()
 
 
 def prepare_watchdog(device: Path) -> None:

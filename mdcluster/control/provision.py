@@ -50,6 +50,7 @@ class Survey(NamedTuple):
     has_state: bool = False  # a daemon has run here
     running: bool = False
     virtual: bool = False
+    watchdog_users: tuple[tuple[str, str], ...] = ()  # devices, and the programs that have them
 
 
 class Disk(NamedTuple):

@@ -91,6 +91,13 @@ class ShutGate:
 
 
 @dataclass(frozen=True, slots=True)
+class ExtendWatchdog:
+    """The watchdog may get this timeout, if it may be fed now."""
+
+    timeout_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class AllowFeeding:
     """The watchdog of this host may be fed until this time of its clock (ALWAYS: for good)."""
 
@@ -356,6 +363,7 @@ class Fence:
     another life, or NEVER. closed: its daemon has ended, while its host went on.
     delay_ms: the rest of the fence delay; until it is 0, providers may only observe the host.
     deferred: it is fenced already, except from members that were unreachable then.
+    restart_ms: the window of the restart that it has announced, or 0.
     """
 
     life: Life
@@ -365,6 +373,7 @@ class Fence:
     closed: bool = False
     delay_ms: int = 0
     deferred: bool = False
+    restart_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -422,6 +431,7 @@ Effect = (
     | OpenGate
     | ShutGate
     | AllowFeeding
+    | ExtendWatchdog
     | AllowReads
     | WriteSuperblocks
     | WriteNonces

@@ -133,6 +133,13 @@ class ShutdownAsked:
 
 
 @dataclass(frozen=True, slots=True)
+class RestartAsked:
+    """ShutdownAsked follows. Another daemon will be started, and may take so long."""
+
+    window_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class PersistFailed:
     """The state directory refuses: nothing after it in the lane has been sent."""
 
@@ -422,6 +429,7 @@ Event = (
     | Wondered
     | FenceAcked
     | ShutdownAsked
+    | RestartAsked
     | PersistFailed
     | PersistRecovered
     | SuperblocksWritten

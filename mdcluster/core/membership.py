@@ -380,7 +380,9 @@ class Membership:
         succeeded_ms = self.succeeded_ms(life)
         closed = life.node in self._closed
         delay_ms = self._delay_left_ms(life)
-        return Fence(life, name, self.heard_ms(life), succeeded_ms, closed, delay_ms, deferred)
+        restart = self._ledger.cluster.restart_of(life)
+        heard_ms, restart_ms = self.heard_ms(life), restart.window_ms if restart else 0
+        return Fence(life, name, heard_ms, succeeded_ms, closed, delay_ms, deferred, restart_ms)
 
     def succeeded_ms(self, life: Life) -> int:
         """When a later life of its node was first seen; NEVER if none answers."""

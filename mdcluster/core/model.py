@@ -369,6 +369,17 @@ class Gone:
 
 
 @dataclass(frozen=True, slots=True)
+class Restart:
+    """The daemon with this start number has announced that its successor may take `window_ms`."""
+
+    SINCE: ClassVar[int] = 6
+
+    life: Life
+    start: int
+    window_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterState:
     """The committed voter set. Spectators are not listed: nothing ever waits for them."""
 
@@ -381,6 +392,10 @@ class ClusterState:
     next_timing: TimingValues = added(())  # during a change of timings: the target
     witness: Witness | None = added(None)
     writers: tuple[Life, ...] = added((), since=6)  # whose metadata writes may still land
+    restarts: tuple[Restart, ...] = added((), since=6, optional=True)
+
+    def restart_of(self, life: Life) -> Restart | None:
+        return next((one for one in self.restarts if one.life == life), None)
 
     def voter(self, node: NodeId) -> Voter | None:
         return next((v for v in self.voters if v.node == node), None)
@@ -867,6 +882,15 @@ class ForgetArray:
 
 
 @dataclass(frozen=True, slots=True)
+class SetRestart:
+    """A node's own. A window of 0 withdraws what its earlier daemons have announced."""
+
+    SINCE: ClassVar[int] = 6
+
+    restart: Restart
+
+
+@dataclass(frozen=True, slots=True)
 class ForgetWriter:
     """No metadata write of this former writer can land any more. The writer's own."""
 
@@ -947,7 +971,9 @@ ArrayChange = (
 )
 Reshape = SetRaidDisks | SetSize | SettleSize
 VoterChange = BindVoter | AddVoter | RemoveVoter | SetWitness
-ClusterChange = VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure | ForgetWriter
+ClusterChange = (
+    VoterChange | ForgetArray | EraseDevice | HandOver | Reconfigure | ForgetWriter | SetRestart
+)
 Change = ArrayChange | ClusterChange
 
 

@@ -73,6 +73,7 @@ from mdcluster.core.leader.resync import Pass
 from mdcluster.core.leader.sites import SiteKeeper
 from mdcluster.core.leader.write_paths import WritePaths
 from mdcluster.core.ledger import Ledger
+from mdcluster.core.local._restarts import Restarts
 from mdcluster.core.local.asks import ASKS_MAX, Asks
 from mdcluster.core.local.block_sizes import BlockSizes
 from mdcluster.core.local.departures import NO_VOTER, STOPS, Departures
@@ -272,6 +273,7 @@ class Node:
             behind=self._start > 1,
         )
         self.feeding = Feeding(env, self.ledger, self.replica)
+        self.restarts = Restarts(env, self.ledger, self.asks, self._start, outlives=self._outlives)
         in_use = self.replica.in_use
         self.responder = Responder(
             env, self.departures, self.feeding, in_use=in_use, spectator=lambda: self._spectator
@@ -362,6 +364,12 @@ class Node:
         )
         self.writer.try_give_word()
         self._try_report()
+        if (
+            self.ledger.cluster.restarts
+            and self.feeding.has_fed
+            and not self.membership.holding_all
+        ):
+            self.restarts.withdraw()
         self.departures.behind &= not self.election.ready  # a writer has every commit
         if self.election.handing_over is None:
             self.departures.try_stop()

@@ -11,7 +11,7 @@ Both count on the clock of :attr:`Fence.heard_ms`, CLOCK_BOOTTIME of the asking 
 from collections.abc import Callable
 
 from mdcluster.core.effects import NEVER, Fence
-from mdcluster.core.timing import Timing
+from mdcluster.core.timing import WATCHDOG_PERIODS, Timing
 from mdcluster.fence.provider import Confirmed, Waits
 from mdcluster.gate import boottime_ms
 
@@ -51,13 +51,16 @@ def by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
     fence_ms = timing.watchdog_fence_ms
     if fence_ms is None:
         return Waits("watchdog_ms is 0: there are no watchdogs")
-    silent_ms = now_ms - ask.heard_ms
+    silent_ms, reset_ms = now_ms - ask.heard_ms, timing.watchdog_reset_ms
+    if ask.restart_ms > timing.watchdog_ms:
+        more_ms = timing.outlast(WATCHDOG_PERIODS * (ask.restart_ms - timing.watchdog_ms))
+        fence_ms, reset_ms = fence_ms + more_ms, reset_ms + more_ms
     if silent_ms < fence_ms:
-        stopped = silent_ms >= timing.watchdog_reset_ms
+        stopped = silent_ms >= reset_ms
         return Waits(
             f"{fence_ms - silent_ms} ms more, until the watchdog of {ask.name} has reset it and "
             f"its last writes have landed ({fence_ms} ms without an I/O lease)",
-            (fence_ms if stopped else timing.watchdog_reset_ms) - silent_ms,
+            (fence_ms if stopped else reset_ms) - silent_ms,
             stopped,
         )
     return Confirmed(f"its watchdog has reset it: no lease renewal for {silent_ms} ms")

@@ -12,14 +12,24 @@ import fcntl
 import hashlib
 import mmap
 import os
+import shutil
 import struct
+import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from mdcluster import blockdev
 from mdcluster.core.model import NodeId
 from mdcluster.errors import MdclusterError
-from mdcluster.fence.pr_status import ATTEMPTS, Status, nvme_status, scsi_status
+from mdcluster.fence.pr_status import (
+    ATTEMPTS,
+    Status,
+    nvme_lacks_our_type,
+    nvme_status,
+    scsi_lacks_our_type,
+    scsi_status,
+)
 
 IOC_PR_REGISTER = 0x401870C8
 IOC_PR_RESERVE = 0x401070C9
@@ -31,6 +41,7 @@ ONE_KEY = struct.Struct("=QII")
 TWO_KEYS = struct.Struct("=QQII")
 CONFLICT = (0x18, 0x83)
 """In the status's low byte. Linux 6.2 unified these into the first; NVMe had the second."""
+_RELOAD_S = 30
 LIO_VENDOR = "LIO-ORG"
 UNSUPPORTED = "it does not support persistent reservations"
 
@@ -42,6 +53,16 @@ class ReservationError(MdclusterError):
 def key_of(node: NodeId) -> int:
     """The same in every boot, so that no forgotten key can give the host access. Never 0."""
     return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
+
+
+def _is_multipath(device: Path) -> bool:
+    return blockdev.attribute(device, "dm/uuid").startswith("mpath-")
+
+
+def _unflushed(device: Path) -> list[str]:
+    """The disks below the device that have a write cache of which it does not know."""
+    disks = blockdev.disks_below(device) if blockdev.write_cache(device) == "write through" else ()
+    return [disk.name for disk in disks if blockdev.write_cache(disk) == "write back"]
 
 
 class Lun:
@@ -69,19 +90,31 @@ class Lun:
         if device is None:
             return [self]
         disks = blockdev.disks_below(device)
-        size = blockdev.attribute(device, "size")
-        whole = all(blockdev.attribute(disk, "size") == size for disk in disks)
-        if not whole or (len(disks) > 1 and not blockdev.wwid(self.path)):
+        if not self._is_whole(device, disks):
             raise ReservationError(
                 f"{self.path}: a partition or logical volume cannot be reserved; use whole disks"
             )
         up = [one for one in disks if blockdev.attribute(one, "device/state") in ("running", "")]
         return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
 
-    def status(self) -> Status:
+    def _is_whole(self, device: Path, disks: list[Path]) -> bool:
+        """A path of a multipath map has another size after a failed or partial rescan."""
+        if disks == [device]:
+            return True
+        if _is_multipath(device):
+            return not any(device.glob("slaves/*/partition"))
+        size = blockdev.attribute(device, "size")
+        same_size = all(blockdev.attribute(disk, "size") == size for disk in disks)
+        return same_size and (len(disks) == 1 or bool(blockdev.wwid(self.path)))
+
+    @property
+    def _is_nvme(self) -> bool:
         device = blockdev.sysfs_dir(self.path)
+        return device is not None and device.name.startswith("nvme")
+
+    def status(self) -> Status:
         with self._open() as fd:
-            return (nvme_status if device and device.name.startswith("nvme") else scsi_status)(fd)
+            return (nvme_status if self._is_nvme else scsi_status)(fd)
 
     def register(self, old_key: int, key: int) -> bool:
         return self._command(IOC_PR_REGISTER, TWO_KEYS.pack(old_key, key, 0, 0))
@@ -105,6 +138,12 @@ class Lun:
         path = self.paths()[0]
         path.register(unused, unused)
         path.status()
+        with path._open() as fd:
+            if (nvme_lacks_our_type if path._is_nvme else scsi_lacks_our_type)(fd):
+                raise ReservationError(
+                    f"{self.path}: it lacks the reservation type Exclusive Access, All "
+                    "Registrants; use a fence agent or a watchdog"
+                )
 
     def is_locked(self) -> bool:
         """Whether a reservation keeps this host from reading."""
@@ -130,12 +169,22 @@ class Lun:
                         rescan.write_text("1")
                 except OSError as error:
                     raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
-            modes = [blockdev.attribute(one, "queue/write_cache") for one in (disk, device)]
-            if modes == ["write back", "write through"]:
-                raise ReservationError(
-                    f"{self.path} would not flush the write cache of {disk.name}; reload its "
-                    "table (multipath -r)"
-                )
+
+    def follow_cache_mode(self) -> None:
+        """A multipath map keeps the cache mode that its paths had when its table was loaded."""
+        device = blockdev.sysfs_dir(self.path)
+        if device is None or not _unflushed(device):
+            return
+        if _is_multipath(device):
+            program = shutil.which("multipathd") or "/sbin/multipathd"
+            command = [program, "reload", "map", blockdev.attribute(device, "dm/name")]
+            with suppress(OSError, subprocess.SubprocessError):
+                subprocess.run(command, capture_output=True, timeout=_RELOAD_S, check=False)
+        if disks := _unflushed(device):
+            raise ReservationError(
+                f"{self.path} would not flush the write cache of {', '.join(disks)}; reload its "
+                "table (multipath -r), or set every path to write through (WRITE-CACHES.md)"
+            )
 
     def _command(self, request: int, argument: bytes) -> bool:
         with self._open() as fd:

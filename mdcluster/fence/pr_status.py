@@ -16,10 +16,13 @@ SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
 SG_FROM_DEVICE = -3
 SG_STATUSES = (13, 17, 18)  # of the target, the host adapter and the driver
 READ_KEYS, READ_RESERVATION = 0, 1
+_REPORT_CAPABILITIES = 2
 SCSI_ALL_REGISTRANTS = 8  # Exclusive Access
 NVME_IOCTL_ID = 0x4E40
 NVME_IOCTL_IO_CMD = 0xC0484E43
 NVME_COMMAND = struct.Struct("=BBHIIIQQII6III")
+_NVME_IOCTL_ADMIN_CMD = 0xC0484E41
+_NVME_IDENTIFY = 0x06
 NVME_REPORT = 0x0E
 NVME_ALL_REGISTRANTS = 6
 ATTEMPTS = 4
@@ -41,8 +44,31 @@ def scsi_status(fd: int) -> Status:
     return Status(found, bool(reservation), kind == SCSI_ALL_REGISTRANTS)
 
 
+def scsi_lacks_our_type(fd: int) -> bool:
+    """False if the disk does not say which types it has (SPC-4, REPORT CAPABILITIES)."""
+    try:
+        capabilities = _reserve_in_with_header(fd, _REPORT_CAPABILITIES)
+    except OSError:
+        return False
+    is_mask_valid, has_type = capabilities[3] & 0x80, capabilities[5] & 0x01
+    return bool(is_mask_valid and not has_type)
+
+
+def nvme_lacks_our_type(fd: int) -> bool:
+    """By the field RESCAP of Identify Namespace."""
+    data, namespace = ctypes.create_string_buffer(4096), fcntl.ioctl(fd, NVME_IOCTL_ID)
+    head = _NVME_IDENTIFY, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
+    status = fcntl.ioctl(fd, _NVME_IOCTL_ADMIN_CMD, bytearray(NVME_COMMAND.pack(*head, *[0] * 8)))
+    return status == 0 and not data.raw[31] >> NVME_ALL_REGISTRANTS & 1
+
+
 def _reserve_in(fd: int, action: int) -> bytes:
     """The answer to PERSISTENT RESERVE IN, without its header."""
+    answer = _reserve_in_with_header(fd, action)
+    return answer[8 : 8 + int.from_bytes(answer[4:8])]
+
+
+def _reserve_in_with_header(fd: int, action: int) -> bytes:
     command = ctypes.create_string_buffer(struct.pack(">BB5xHx", 0x5E, action, DATA_BYTES), 10)
     data = ctypes.create_string_buffer(DATA_BYTES)
     where = ctypes.addressof(data), ctypes.addressof(command)
@@ -51,8 +77,7 @@ def _reserve_in(fd: int, action: int) -> bytes:
         header = bytearray(SG_HEADER.pack(*fields))
         fcntl.ioctl(fd, SG_IO, header)
         if not any(SG_HEADER.unpack(header)[index] for index in SG_STATUSES):
-            length = min(int.from_bytes(data.raw[4:8]), DATA_BYTES - 8)
-            return data.raw[8 : 8 + length]
+            return data.raw
     raise OSError(errno.EIO, "PERSISTENT RESERVE IN has failed")
 
 

@@ -64,6 +64,8 @@ def reprieve(ask: Fence, now_ms: int) -> Waits | None:
     """Why no provider may act on this host now."""
     if ask.succeeded_ms != NEVER:
         return Waits(f"{ask.name} has restarted since, and is left alone")
+    if ask.restart_ms and (left_ms := ask.heard_ms + ask.restart_ms - now_ms) > 0:
+        return Waits(f"the daemon of {ask.name} is restarting, and has {left_ms} ms left", left_ms)
     left_ms = ask.heard_ms + RESTART_MS - now_ms
     if ask.closed and left_ms > 0:
         return Waits(

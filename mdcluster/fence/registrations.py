@@ -62,12 +62,19 @@ class Registrations:
         self._admitted = admitted
         self._lun = lun
         self._workers = Workers()
+        self._listed: dict[str, str] = {}
+        self._listed_for: tuple[str, ...] = ()
         self._registered: dict[str, set[str]] = {}  # by path: the instances of its paths
         self.reserved_ms: dict[str, int] = {}
         """By path: since when the reservation is known to exist."""
 
     def covers(self, path: str) -> bool:
-        return os.path.realpath(path) in listed_devices(self.patterns)
+        """The name that has matched before is tried first: listing all devices is costly."""
+        device, patterns = os.path.realpath(path), tuple(self.patterns)
+        name = self._listed.get(device) if patterns == self._listed_for else None
+        if name is None or os.path.realpath(name) != device:
+            self._listed, self._listed_for = listed_devices(patterns), patterns
+        return device in self._listed
 
     async def is_locked(self, path: str) -> bool:
         try:
@@ -129,7 +136,8 @@ class Registrations:
 
         await self._run(path, refresh)
 
-    def _register_paths(self, lun: Lun, *, unlock: bool) -> None:
+    def _register_paths(self, lun: Lun, *, unlock: bool) -> list[Lun]:
+        """Returns the paths that have answered."""
         key, fenced = self._key, f"{lun.path}: this host has been fenced; reboot it"
         known = _on_each_path(lun, lambda one: one.register(key, key))
         if new := [one for one, registered in known if not registered]:
@@ -137,7 +145,8 @@ class Registrations:
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
             # Replacing another key could leave a node with access that no preempt revokes.
-            if not all([one.register(0, key) for one in new]):  # noqa: C419 - all paths
+            # Some storage shares one registration among the paths of a host's port.
+            if not all([x.register(0, key) or x.register(key, key) for x in new]):  # noqa: C419
                 raise ReservationError(
                     f"{lun.path}: this initiator is registered with another key; give each node "
                     "its own initiator, and remove stale keys with sg_persist"
@@ -149,17 +158,19 @@ class Registrations:
             if key not in before.keys:
                 self.reserved_ms.pop(lun.path, None)
         self._registered[lun.path] = {one.instance for one, _ in known}
+        return [one for one, _ in known]
 
     def _register(self, lun: Lun, *, unlock: bool, final: bool) -> None:
         mark = self._mark(lun.path)
-        self._register_paths(lun, unlock=unlock and not (mark is not None and mark.exists()))
-        lun.reread_cache_mode()
-        if mark is not None and final:
-            try:
-                mark.parent.mkdir(parents=True, exist_ok=True)
-                mark.touch()
-            except OSError as error:
-                raise ReservationError(f"cannot create {mark}: {error.strerror}") from None
+        paths = self._register_paths(lun, unlock=unlock and not (mark and mark.exists()))
+        for path in paths:
+            # Once is enough, and a rescan while a controller is down sets the path's size to 0.
+            rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance}.rescanned")
+            if not (rescanned and rescanned.exists()):
+                path.reread_cache_mode()
+                _touch(rescanned)
+        lun.follow_cache_mode()
+        _touch(mark if final else None)
 
     async def reserve(self, path: str) -> None:
         await self.register(path)
@@ -238,6 +249,15 @@ class Registrations:
     async def _run(self, path: str, call: Callable[[Lun], T]) -> T:
         deadline_ms = self._timing.probe_deadline_ms
         return await self._workers.run(path, deadline_ms, partial(call, self._lun(path)))
+
+
+def _touch(mark: Path | None) -> None:
+    try:
+        if mark is not None:
+            mark.parent.mkdir(parents=True, exist_ok=True)
+            mark.touch()
+    except OSError as error:
+        raise ReservationError(f"cannot create {mark}: {error.strerror}") from None
 
 
 def _on_each_path(lun: Lun, call: Callable[[Lun], T]) -> list[tuple[Lun, T]]:

@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model import DeviceId, Life
 from mdcluster.core.reservations import Targets
 from mdcluster.core.timing import Timing
 from mdcluster.errors import MdclusterError
+from mdcluster.fence.pr import ReservationError
 from mdcluster.fence.provider import Confirmed, Observer, Waits, reprieve
 from mdcluster.fence.registrations import Registrations
 from mdcluster.gate import boottime_ms
@@ -156,9 +158,14 @@ class ReservationFence:
         try:
             path = await self._find(device)
             abort = self._registrations.can_abort(path) if self.abort is None else self.abort
-            removed = await self._registrations.preempt(
-                path, ask.life, abort=abort, rebooted=self._rebooted
-            )
+            preempt = partial(self._registrations.preempt, path, ask.life, rebooted=self._rebooted)
+            try:
+                removed = await preempt(abort=abort)
+            except ReservationError:
+                if not abort:
+                    raise
+                # Some targets can preempt, but not abort.
+                abort, removed = False, await preempt(abort=False)
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
         if removed:

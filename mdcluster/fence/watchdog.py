@@ -15,6 +15,7 @@ drivers/watchdog/watchdog_dev.c (watchdog_open, watchdog_release).
 """
 
 import asyncio
+import errno
 import fcntl
 import logging
 import os
@@ -61,6 +62,9 @@ class Device(Protocol):
 
     def feed(self) -> None:
         """OSError if it cannot be fed."""
+
+    def extend(self, timeout_s: int) -> None:
+        """Lengthen the timeout to at most this. OSError if it stays as it was."""
 
     def close(self, *, stop: bool) -> None:
         """stop: and let it run no longer, if its driver allows that."""
@@ -122,6 +126,14 @@ class WatchdogDevice:
     def feed(self) -> None:
         self._ioctl(self._fd, WDIOC_KEEPALIVE, bytes(TIMEOUT.size))
 
+    def extend(self, timeout_s: int) -> None:
+        if timeout_s <= self._timeout_s:
+            return
+        told = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
+        if TIMEOUT.unpack(told)[0] > timeout_s:  # the driver has rounded it up
+            self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(self._timeout_s))
+            raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
+
     def close(self, *, stop: bool) -> None:
         try:
             if stop:
@@ -144,6 +156,9 @@ class NoWatchdog:
 
     def allow(self, until_ms: int) -> None:
         """Nobody asks."""
+
+    def extend(self, timeout_ms: int) -> None:
+        """There is no timeout."""
 
     def close(self, *, stop: bool) -> None:
         """There is nothing to close."""
@@ -182,6 +197,18 @@ class Watchdog:
             self._start()
         elif self._starved:
             self._feed()
+
+    def extend(self, timeout_ms: int) -> None:
+        """Setting a timeout feeds the device, so it needs the same permission."""
+        if self._device is not None and self._clock_ms() < self._until_ms:
+            try:
+                self._device.extend(timeout_ms // 1000)
+            except OSError as error:
+                log.warning(
+                    "the watchdog takes no timeout of %d s (%s), so the next daemon has only "
+                    "watchdog_ms to start",
+                    *(timeout_ms // 1000, error.strerror),
+                )
 
     def _start(self) -> None:
         device = self._open_device()

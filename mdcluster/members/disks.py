@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import attribute, is_gate
+from mdcluster.blockdev import attribute, is_gate, stacked_on
 
 DEV: Final = Path("/dev")
 PROC: Final = Path("/proc")
@@ -13,6 +13,7 @@ SYS: Final = Path("/sys")
 UDEV: Final = Path("/run/udev/data")
 _NO_MEMBERS: Final = ("md", "ram", "zram", "sr", "fd")
 """What opening may disturb, or wake up in vain: an array that is open cannot be stopped."""
+_OURS: Final = "external:mdcluster"
 _ONE_PATH: Final = "E:DM_MULTIPATH_DEVICE_PATH=1"
 """What udev notes of a disk that multipathd will take (60-multipath.rules), a second before it."""
 _OF_THE_DISK: Final = ("wwn-", "nvme-eui.", "nvme-uuid.", "dm-uuid-mpath-", "scsi-3")
@@ -20,13 +21,20 @@ _OF_THE_DISK: Final = ("wwn-", "nvme-eui.", "nvme-uuid.", "dm-uuid-mpath-", "scs
 
 
 def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]:
-    """Every disk and partition that the kernel lists: mdadm.conf(5), `DEVICE partitions`."""
+    """Every disk and partition that the kernel lists: mdadm.conf(5), `DEVICE partitions`.
+
+    Volumes on cluster arrays are left out: a read of one could wait for the daemon itself.
+    """
     try:
         lines = (proc / "partitions").read_text().splitlines()
     except OSError:
         return
+    arrays = (x for x in sys.glob("block/md*") if attribute(x, "md/metadata_version") == _OURS)
+    volumes = {name for array in arrays for name in stacked_on(array)}
     for words in map(str.split, lines):
         if len(words) != 4 or not words[0].isdecimal() or words[3].startswith(_NO_MEMBERS):
+            continue
+        if words[3] in volumes:
             continue
         mapped = sys / f"dev/block/{words[0]}:{words[1]}/dm/name"
         try:

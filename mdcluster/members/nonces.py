@@ -82,11 +82,26 @@ def objection(
                 problem = _adopted(state, member.device, member.path, seen)
         else:
             problem = _too_small(member, seen) or _taken(member, seen, state, known)
-            doubts.append(_doubt(array, member, seen, state))
+            if state is None or not _is_left_over(seen, known):
+                doubts.append(_doubt(array, member, seen, state))
         if problem:
             return problem
     told = [doubt for doubt in doubts if doubt and not force]
     return Reason(Code.NEEDS_CONFIRMATION, "; ".join(told), IF_OVERWRITTEN) if told else ""
+
+
+def loss_by_adding(seen: Look, arrays: Iterable[ArrayState]) -> str:
+    """What an --add overwrites without asking; '' if nothing."""
+    if seen.superblock is None or not _is_left_over(seen, arrays):
+        return ""
+    return f"{seen.path} no longer has the data of the former array {seen.superblock.set_name}"
+
+
+def _is_left_over(seen: Look, arrays: Iterable[ArrayState]) -> bool:
+    """Whether the device was a member of an array that this cluster has forgotten."""
+    guarded = seen.superblock is not None and seen.superblock.guarded
+    ours = guarded and seen.header is not None and not seen.other_cluster
+    return ours and all(state.uuid != seen.array for state in arrays)
 
 
 def _too_small(member: NewMember, seen: Look) -> str:
@@ -157,6 +172,8 @@ def _doubt(array: ArrayId, member: NewMember, seen: Look, state: ArrayState | No
         found = f"to be part of a raid array ({seen.in_md})"
     elif seen.foreign:
         found = f"to contain {seen.foreign}"
+    if found and state is not None and seen.block_bytes > state.block_bytes:
+        found += f", and would raise the array's block size to {seen.block_bytes} bytes"
     return f"{member.path} appears {found}" if found else ""
 
 

@@ -64,7 +64,7 @@ from mdcluster.core.rules.geometry import copies_of, survives_without
 from mdcluster.core.rules.hints import give_up, take_out
 from mdcluster.core.rules.statecheck import bitmap_problem
 from mdcluster.members.look import Look
-from mdcluster.members.nonces import objection
+from mdcluster.members.nonces import loss_by_adding, objection
 from mdcluster.members.ownership import adopted_reason
 from mdcluster.metadata.superblock import SECTOR
 from mdcluster.requests.errors import RequestError
@@ -253,7 +253,10 @@ def _add_all(
     members = [_new_member(state, seen, new_uuid) for seen in devices]
     if problem := objection(state.uuid, members, devices, arrays, args.force):
         raise RequestError(prefixed(f"{state.name}: cannot add the device", problem))
-    return [Wish(AddMember(state.uuid, member), args.force) for member in members]
+    return [
+        Wish(AddMember(state.uuid, member), args.force, warning=loss_by_adding(seen, arrays))
+        for member, seen in zip(members, devices, strict=True)
+    ]
 
 
 def _new_member(state: ArrayState, seen: Look, new_uuid: NewUuid) -> NewMember:

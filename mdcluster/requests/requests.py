@@ -130,7 +130,8 @@ class Requests:
     def _with_warning(self, wish: Wish) -> Wish:
         array = getattr(wish.change, "array", None)
         state = next((state for state in states_of(self._view()) if state.uuid == array), None)
-        return replace(wish, warning=loss.warning(state, wish.change)) if state else wish
+        warning = state and loss.warning(state, wish.change)
+        return replace(wish, warning=warning) if warning else wish
 
     async def _placed(
         self, wishes: tuple[Wish, ...], args: CreateArgs | ManageArgs | MemberArgs | GrowArgs
@@ -315,6 +316,7 @@ class Requests:
                     new[step.device] = wish.change.member.device
                 wishes.append(replace(wish, step=self._told(step, wish)))
         if doubts:
+            await self._placed(tuple(wishes), args)  # a confirmation must not overrule the sites
             raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(doubts), IF_OVERWRITTEN))
         return tuple(wishes)
 

@@ -35,6 +35,7 @@ from mdcluster.core.effects import (
     AllowFeeding,
     AllowReads,
     Effect,
+    ExtendWatchdog,
     Notify,
     OpenGate,
     PersistEntry,
@@ -58,7 +59,16 @@ LANE_MAX = 16_384
 """Effects that wait behind a Persist."""
 CLOSE_S = 2.0
 
-_AT_ONCE = (SetTimer, OpenGate, ShutGate, AllowFeeding, AllowReads, Notify, AccessWitness)
+_AT_ONCE = (
+    SetTimer,
+    OpenGate,
+    ShutGate,
+    AllowFeeding,
+    ExtendWatchdog,
+    AllowReads,
+    Notify,
+    AccessWitness,
+)
 
 
 class LaneFullError(MdclusterError):

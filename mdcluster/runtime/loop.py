@@ -25,6 +25,7 @@ from mdcluster.core.effects import (
     Answer,
     Apply,
     Effect,
+    ExtendWatchdog,
     Notify,
     OpenGate,
     PersistEntry,
@@ -159,6 +160,7 @@ class Runtime:
             OpenGate: lambda effect: self.gate.open(effect.term, effect.until_ms),
             ShutGate: lambda _: self.gate.shut(),
             AllowFeeding: lambda effect: self._watchdog.allow(effect.until_ms),
+            ExtendWatchdog: lambda effect: self._watchdog.extend(effect.timeout_ms),
             Notify: lambda effect: observe.tell(effect.kind, dict(effect.facts)),
             AccessWitness: lambda effect: self.access_witness(effect),  # noqa: PLW0108 - set later
             Answer: self._answer,

@@ -47,6 +47,8 @@ class Feeder(Protocol):
 
     def allow(self, until_ms: int) -> None: ...
 
+    def extend(self, timeout_ms: int) -> None: ...
+
 
 class PeerMesh(Protocol):
     """The mesh, as far as messages go: :class:`mdcluster.mesh.mesh.Mesh`."""

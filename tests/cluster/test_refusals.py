@@ -128,3 +128,27 @@ def test_a_start_names_the_nodes_that_it_did_not_reach(shell, capsys):
         out, err = capsys.readouterr()
         assert json.loads(out)["results"][0]["pending"] == [absent]
         assert f"is not running on {absent} yet" in err
+
+
+def test_add_takes_a_disk_of_a_forgotten_array_and_says_what_is_lost(shell, capsys):
+    assert not shell.run(f"{NEW} d2 d3".split())
+    assert shell.run(["r", "--add", "d3"])
+    assert not shell.run(["--stop", "other"])
+    for disk in (disks := shell.rig.disks[2:4]):
+        disk.unplug()
+    assert not shell.run(["--forget", "other"])
+    for disk in disks:
+        disk.plug_in(disk.name)
+    socket = f"--socket={shell.rig.nodes['a'].socket}"
+    assert mdcadm.main(["r", "--add", str(disks[1].path), socket]) == 0
+    assert "no longer has the data of the former array other" in capsys.readouterr().err
+
+
+def test_add_asks_before_it_overwrites_a_plain_array(shell, monkeypatch):
+    assert not shell.run(f"{NEW} --assume-clean d2 d3".split())
+    assert not shell.run(["--release", "other"])
+    words = ["r", "--add", shell.paths["d3"], f"--socket={shell.rig.nodes['a'].socket}"]
+    for on_terminal, answer, code in ((False, "y", 1), (True, "n", 1), (True, "y", 0)):
+        monkeypatch.setattr("os.isatty", lambda _, is_one=on_terminal: is_one)
+        monkeypatch.setattr("sys.stdin", io.StringIO(f"{answer}\n"))
+        assert mdcadm.main(words) == code

@@ -38,6 +38,7 @@ AT_ONCE = (
     fx.OpenGate,
     fx.ShutGate,
     fx.AllowFeeding,
+    fx.ExtendWatchdog,
     fx.AllowReads,
     fx.Answer,
     fx.Notify,
@@ -210,6 +211,8 @@ class Host(Md):
             self.world.leave_records += effect.left
         if isinstance(effect, fx.AllowFeeding):
             self.watchdog.allow(effect.until_ms)
+        if isinstance(effect, fx.ExtendWatchdog):
+            self.watchdog.extend(effect.timeout_ms)
         self._note(effect)
 
     def _tick(self, start: int, at_ms: int) -> None:

@@ -13,6 +13,7 @@ from mdcluster.core.events import (
     Asked,
     Line,
     LinesChanged,
+    RestartAsked,
     ShutdownAsked,
     Wondered,
 )
@@ -168,7 +169,9 @@ class Runner(Nature, Changes, SiteCommands):
         del self.hosts[name]
         self.hosts[node] = self.world.hosts[node] = host
 
-    def do_shutdown(self, name: str) -> None:
+    def do_shutdown(self, name: str, restart_ms: str = "") -> None:
+        if restart_ms:
+            self._live(name).event(RestartAsked(int(restart_ms)))
         self._live(name).event(ShutdownAsked())
 
     def do_lines(self, name: str, *names: str) -> None:

@@ -14,14 +14,22 @@ class Watchdog:
         self._life = host.life
         self._until_ms = 0
         self._fed_ms: int | None = None
+        self._extended_ms = 0
         self.starved = False
 
     def allow(self, until_ms: int) -> None:
+        if self._until_ms == 0 and self._host.world.now_ms < until_ms:
+            self._extended_ms = 0  # a new daemon sets the usual timeout
         first, self._until_ms = self._fed_ms is None, until_ms
         if first and self._host.world.now_ms < until_ms:
             self._fed_ms = self._host.world.now_ms
             self._tick()
         elif self.starved:
+            self._feed()
+
+    def extend(self, timeout_ms):
+        if self._host.world.now_ms < self._until_ms:
+            self._extended_ms = timeout_ms
             self._feed()
 
     def closed(self) -> None:
@@ -41,10 +49,15 @@ class Watchdog:
         self.starved = world.now_ms >= self._until_ms
         if not self.starved:
             fed_ms = self._fed_ms = world.now_ms
-            world.later(world.timing.watchdog_ms, lambda: self._fire(fed_ms))
+            world.later(self._timeout_ms, lambda: self._fire(fed_ms))
+
+    @property
+    def _timeout_ms(self):
+        return max(self._host.world.timing.watchdog_ms, self._extended_ms)
 
     def _fire(self, fed_ms: int) -> None:
-        if self._fed_ms == fed_ms and not self._is_over():
+        is_due = self._host.world.now_ms >= fed_ms + self._timeout_ms
+        if self._fed_ms == fed_ms and is_due and not self._is_over():
             self._host.world.note(f"{self._host.node}: Reset")
             self._host.power_off()
 

@@ -130,6 +130,7 @@ _EFFECTS: dict[type, Callable[[Any], str]] = {
     fx.PersistEntry: _stamped,
     fx.OpenGate: lambda e: f"term {e.term}",
     fx.ShutGate: _no,
+    fx.ExtendWatchdog: lambda e: f"to {e.timeout_ms}",
     fx.AllowFeeding: lambda e: "for good" if e.until_ms == fx.ALWAYS else f"until {e.until_ms}",
     fx.WriteSuperblocks: _stamped,
     fx.WriteNonces: lambda e: " ".join([e.array, *(m.device for m in e.members)]),

@@ -25,6 +25,7 @@ from mdcluster.core.effects import (
     AllowReads,
     Answer,
     Effect,
+    ExtendWatchdog,
     Fence,
     HoldAll,
     Notify,
@@ -45,6 +46,7 @@ from mdcluster.core.events import (
     PersistFailed,
     PersistRecovered,
     Received,
+    RestartAsked,
     ShutdownAsked,
     Tick,
 )
@@ -106,6 +108,10 @@ CORE_ERRORS = (
 )
 ABOUT_ENTRIES = (Replicate, ReplicateAck, ApplyEntry, ApplyAck)
 NO_LIFE = Life(NodeId(""), "")
+
+
+RESTART_MS = 4000
+"""The window of an announced restart; every second stop is one."""
 
 
 class Host:
@@ -271,6 +277,8 @@ class Host:
         if self.up and self.stop_asked_ms < 0:
             self.world.say(self, "is asked to stop")
             self.world.load["shutdowns"] += 1
+            if self.world.now_us % 2:
+                self.deliver(RestartAsked(RESTART_MS))
             self.deliver(ShutdownAsked())
 
     def _must_stop(self) -> None:
@@ -385,6 +393,8 @@ class Host:
                 self.world.saw(self, effect)
             elif kind is AllowFeeding:
                 self.watchdog.allow(effect.until_ms)  # type: ignore[union-attr]
+            elif kind is ExtendWatchdog:
+                self.watchdog.extend(effect.timeout_ms)
             elif kind is AllowReads:
                 self.reads.allow(effect)
             elif kind is AccessWitness:

@@ -364,6 +364,10 @@ def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:
     return t.outlast(silent_ms + t.device_timeout_ms)
 
 
+def _without_restart(self, life, request_for=Membership.request_for, **more):
+    return replace(request_for(self, life, **more), restart_ms=0)
+
+
 def _grants_to_all(self: Membership, node: NodeId) -> int:
     peer = self.peers.get(node)
     return peer.ask if peer is not None else 0
@@ -399,6 +403,13 @@ PLANTED: dict[str, Planted] = {
     "watchdog_without_grace": Planted(
         ((Timing, "watchdog_fence_ms", property(lambda t: _fence_after(t, 3, 0))),),
         scenes.mix_of(scenes.cut_off, timing=LONG_GRACE, trouble_us=18_000_000),
+        "(7)",
+    ),
+    "announced_restart_ignored": Planted(
+        ((Membership, "request_for", _without_restart),),
+        scenes.mix_of(
+            scenes.never_restarts, timing=WATCHDOG_TIMING, trouble_us=40_000_000, **KERNEL
+        ),
         "(7)",
     ),
     "fed_without_lease": Planted(

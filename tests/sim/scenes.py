@@ -10,7 +10,7 @@ from copy import deepcopy
 from typing import Any
 
 from mdcluster.core.effects import PrepareDevices, WriteSuperblocks
-from mdcluster.core.events import Asked, FenceAcked, Line
+from mdcluster.core.events import Asked, FenceAcked, Line, RestartAsked, ShutdownAsked
 from mdcluster.core.model import (
     ArrayId,
     BeginSync,
@@ -626,6 +626,15 @@ def late_feed(run: Run) -> None:
 
     world.network.cut_pairs(_both_ways(host.index, *others))
     world.after_us(500_000, setattr, host.watchdog, "after_check", stand_still)
+
+
+def never_restarts(run):
+    """A follower's daemon announces a restart under an open array, and no other daemon comes."""
+    world = run.world
+    host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
+    host.deliver(RestartAsked(15_000))
+    host.deliver(ShutdownAsked())
+    host.start_again = lambda: None if host.md_up else type(host).start_again(host)
 
 
 def cannot_follow(run: Run) -> None:

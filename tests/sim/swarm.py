@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 from mdcluster.core.events import Line, LinesChanged
 from mdcluster.core.features import LEVEL
 from mdcluster.core.rules.unowned import is_sync_due
-from mdcluster.core.timing import Timing
+from mdcluster.core.timing import WATCHDOG_PERIODS, Timing
 from tests.sim import retiming
 from tests.sim.checkers import Violation
 from tests.sim.disks import BLOCKS
 from tests.sim.faults import FAULTS, SECOND_US, Faults
-from tests.sim.hosts import Core, Host
+from tests.sim.hosts import RESTART_MS, Core, Host
 from tests.sim.network import Weather
 from tests.sim.verbs import CHANGE_VOTERS, VERBS, draw_verbs
 from tests.sim.workload import RAID10_SHAPES
@@ -113,7 +113,7 @@ def random_mix(seed: int) -> Mix:
     )
     if late_rng.random() < WATCHDOGS:
         mix.timing = WATCHDOG_TIMING
-        mix.quiet_us += (WATCHDOG_TIMING.watchdog_fence_ms or 0) * 1000
+        mix.quiet_us += (WATCHDOG_TIMING.watchdog_fence_ms + WATCHDOG_PERIODS * RESTART_MS) * 1000
     if "exclusive" in admin:
         mix.quiet_us += 60 * SECOND_US  # the writer role visits each owner
     if late_rng.random() < RAID10:

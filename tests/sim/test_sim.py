@@ -34,7 +34,7 @@ AUTOMATIC = (
     "JoinRunner LeaveRunner EndLife Checkpoint EndSync MarkMembers SettleSize SettleBitmap "
     "SettleSplit AddVoter RemoveVoter SetWitness ForgetArray Reconfigure HandOver "
     "CancelRepair RaiseBlockSize DeferFence SettleFence CloseRanks SetSites NoteBadSectors "
-    "ForgetWriter"
+    "ForgetWriter SetRestart"
 )
 """Changes that the cluster proposes by itself, or never commits."""
 

@@ -29,11 +29,12 @@ class Watchdog:
         self._opened_by: tuple[Life, int] | None = None  # the process that feeds it
         self._until_ms = 0
         self._starves = False
+        self._extended_ms = 0
 
     @property
     def fires_at_us(self) -> int:
         """By wall truth, unless it is fed before."""
-        period_us = self.world.timing.watchdog_ms * 1000
+        period_us = max(self.world.timing.watchdog_ms, self._extended_ms) * 1000
         return self._fed_us + period_us * (1_000_000 + self.rate_ppm) // 1_000_000
 
     # --- the process -----------------------------------------------------------------------
@@ -41,11 +42,17 @@ class Watchdog:
     def allow(self, until_ms: int) -> None:
         host, self._until_ms = self.host, until_ms
         if self._opened_by != host.process and host.clock_ms() < until_ms:
-            self._opened_by = host.process
+            self._opened_by, self._extended_ms = host.process, 0
             self._feed()
             self._tick_later()
         elif self._starves and self._opened_by == host.process:
             self._check()
+
+    def extend(self, timeout_ms: int) -> None:
+        self.world.load["restarts announced"] += 1
+        if self._opened_by == self.host.process and self.host.clock_ms() < self._until_ms:
+            self._extended_ms = timeout_ms
+            self._feed()
 
     def _tick_later(self) -> None:
         self.host.later(self.world.timing.watchdog_feed_ms * 1000, self._tick)
@@ -79,7 +86,7 @@ class Watchdog:
             self._feed()
 
     def _fire(self, fed_us: int) -> None:
-        if self._fed_us == fed_us:
+        if self._fed_us == fed_us and self.world.now_us >= self.fires_at_us:
             self._fed_us = STOPPED
             self.world.load["watchdog_resets"] += 1
             self.host.reset()

@@ -38,7 +38,7 @@ FORMATS["0.5.0"] = {
     "revoked": 1,
     "secret-key": 1,
 }
-FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "4e147825131e"}
+FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "ea6faab52ed8"}
 """By version. Never edit a released row: add one, such as `FORMATS["0.6.0"] | {"nonce": 2}`."""
 
 

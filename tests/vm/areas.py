@@ -19,7 +19,7 @@ AREAS = {
         "test_kernel_port.py::test_a_few_promises_of_the_port[6.12]",
     ),
     "gates": Area(
-        "error_gate multipath sites",
+        "error_gate multipath nvme_paths sites",
         "test_error_gate.py::test_nothing_is_acknowledged_early[6.12-raid1-600-writes]",
     ),
     "failover": Area(
@@ -55,7 +55,7 @@ AREAS = {
         "test_other_eyes.py::test_all_words_agree[6.1-0]",
     ),
     "host": Area(
-        "boot setup package systemd unit_templates udev cures",
+        "boot setup package systemd hosts hosts_watchdog unit_templates udev cures",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

@@ -6,6 +6,7 @@ import pytest
 
 from mdcluster.control.verbs import Verb
 from tests.cluster.images import assert_identical
+from tests.vm.cluster.gates import gate_name
 from tests.vm.cluster.harness import VmCluster
 from tests.vm.lab import Disk, Guest, Lab
 
@@ -50,6 +51,16 @@ def lose_flushes(cluster: VmCluster, guest: Guest, array: str, good: str, bad: s
     assert all("(F)" in cluster.mdstat(name, array) for name in cluster.daemons)
 
 
+def follows_a_late_cache(cluster, guest, array, disk):
+    gate = f"/sys/block/$(dmsetup info -c --noheadings -o blkdevname {gate_name(guest, disk)})"
+    member = f"/sys/dev/block/$(stat -L -c %Hr:%Lr /dev/mapper/{disk})"
+    assert guest.run(f"cat {gate}/queue/write_cache").out == "write through\n"
+    guest.run(f"echo write back >{member}/queue/write_cache")
+    guest.run(f"dd if=/bin/sh of=/dev/md/{array} bs=4096 count=1 oflag=direct")
+    cluster.until(lambda: "back" in guest.run(f"cat {gate}/queue/write_cache").out, "a reload", 20)
+    assert set(cluster.members(array).values()) == {"in_sync"}
+
+
 def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     lab.each(lambda guest: guest.run(["sh", "-ec", NO_CACHE]))
     writer = cluster.start_all()
@@ -61,6 +72,7 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     print(detail)
     assert "Member 0 Cache : write through" in detail
     assert "Member 1 Cache : write back" in detail
+    follows_a_late_cache(cluster, follower, "bare", "d1")
     lose_flushes(cluster, follower, "bare", "d1", "d2")
     assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("its I/O has")
 

@@ -7,6 +7,8 @@ from tests.vm.cluster.iscsi import CONFIG, IQN
 from tests.vm.cluster.multipath import PORTALS, MultipathCluster
 
 LAB = reserved.LAB | {"udev": True}
+MAP = "/sys/dev/block/$(stat -L -c %Hr:%Lr /dev/mapper/d1)"
+CACHE_MODE = f"cat {MAP}/queue/write_cache"
 
 
 class Cluster(MultipathCluster):
@@ -23,6 +25,16 @@ def cluster(lab):
     made = Cluster(lab, reserved.SETTINGS)
     yield made
     print(made.logs(60), made.target.run("dmesg | tail -n 30").out)
+
+
+def enlarge_one_path(cluster):
+    """The box enlarges d1, and each node rescans only one of its paths."""
+    sectors = cluster.target.disks["d1"].sectors
+    table = f"0 {sectors} linear /dev/disk/lab/d1 0\n{sectors} 2048 zero"
+    cluster.target.run(f"echo '{table}' | dmsetup load d1; dmsetup resume d1")
+    rescan = f"set -- {MAP}/slaves/*; echo 1 >$1/device/rescan; cat $1/size $2/size"
+    for guest in cluster.lab.guests:
+        assert [*map(int, guest.run(rescan).lines)] == [sectors + 2048, sectors]
 
 
 def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
@@ -45,7 +57,19 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
         proof.forget_keys()
         cluster.until(lambda: cluster.registered_paths() == [4, 4], "all paths are back")
         load.progress()
+        enlarge_one_path(cluster)
         frozen = proof.freeze_the_writer(load)
     proof.thaw_locked_out(*frozen)
     assert cluster.registered_paths() == [2, 2]
     assert proof.verify(load)
+
+    # The reservation hides the write caches from the next boot, until that has registered.
+    victim = cluster.lab[frozen[0]]
+    cluster.power_cut(victim.name)
+    victim.boot()
+    cluster.log_in(victim)
+    cluster.until_paths(d1=2, d2=2)
+    assert victim.run(CACHE_MODE).out == "write through\n"
+    cluster.start(victim.name)
+    cluster.until_running("data", *proof.names)
+    assert victim.run(CACHE_MODE).out == "write back\n"

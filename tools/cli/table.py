@@ -277,7 +277,8 @@ _MEMBERS: Final = (
     Option("add", "add the listed devices", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=(*_MANAGE, *_GROW), letter="a", standing=_CLUSTER,
            why="a recent member is re-added if possible; a device that appears to hold another "
-           "array or a file system needs --force"),
+           "array or a file system needs --force, or a confirmation on a terminal, unless the "
+           "cluster has forgotten that array"),
     Option("add-spare", "add the listed devices as spares", kind=Kind.MEMBER, sets=Mode.MANAGE,
            modes=_MANAGE, standing=_CLUSTER, why="a spare takes a vacant role at once"),
     Option("re-add", "re-add failed or removed members", kind=Kind.MEMBER, sets=Mode.MANAGE,

@@ -19,7 +19,9 @@ from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
 HELPER: Final = (
-    "sh -c 'test $(id -u) = 0 || exec sudo -n mdclusterd --provision; exec mdclusterd --provision'"
+    # sudo's own search path may lack /usr/local/bin.
+    "sh -c 'test $(id -u) = 0 && exec mdclusterd --provision; "
+    'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
 )
 _SSH_FAILED: Final = 255
 

@@ -88,6 +88,14 @@ def host_tests(
 
 def prepare_watchdog(settings: Settings, hosts: Sequence[Host]) -> Iterator[Step]:
     if device := settings.fence.watchdog:
+        for host in (one for one in hosts if not one.survey.running):
+            for taken, program in host.survey.watchdog_users:
+                # The first watchdog has two names.
+                if taken.removesuffix("0") == str(device).removesuffix("0"):
+                    raise SetupError(
+                        f"{program} on {host.name} uses {taken}, which only one program can; "
+                        "give mdcluster a fence agent or another watchdog"
+                    )
         text = f"prepare {device}: load softdog if needed, turn off RebootWatchdogSec and sleep"
         yield on_each(text, hosts, Op.PREPARE_WATCHDOG, device=str(device))
 

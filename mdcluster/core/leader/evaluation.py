@@ -39,6 +39,7 @@ from mdcluster.core.model import (
     MarkMembers,
     Reconfigure,
     RemoveMember,
+    SetRestart,
     Stamp,
     StartArray,
     StopArray,
@@ -56,7 +57,7 @@ from mdcluster.core.rules.placement import is_last_node
 from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.snapshots import in_the_way
 from mdcluster.core.rules.unowned import starts_for_check
-from mdcluster.core.rules.voters import change_voters, forget_array, with_writer
+from mdcluster.core.rules.voters import change_voters, forget_array, with_restart, with_writer
 from mdcluster.core.upgrade import Upgrade, level_refusal
 
 _SELF_CONTAINED = (MarkMembers, JoinRunner, LeaveRunner, EndLife, BeginSync, Checkpoint, EndSync)
@@ -140,6 +141,8 @@ class Evaluation:
             return with_writer(changed, self._env.me)
         if isinstance(change, ForgetWriter):
             return replace(cluster, writers=tuple(x for x in cluster.writers if x != change.life))
+        if isinstance(change, SetRestart):
+            return with_restart(cluster, change)
         if isinstance(change, FailMember) and cluster.level < 4:
             change = replace(change, io_error=False)  # older nodes could not store it
         if isinstance(change, AdoptArray):

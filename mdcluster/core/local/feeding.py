@@ -56,6 +56,11 @@ class Feeding:
             if latest == op:
                 del self._prepared[array]
 
+    @property
+    def has_fed(self) -> bool:
+        """Whether the permission of an earlier step still holds, so that the shell has used it."""
+        return not self._env.timing.watchdog_ms or self._env.now_ms < (self._told_ms or 0)
+
     def tend(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
         """After every step, and before what it sends has left. writing: through the gate."""
         timing = self._env.timing

@@ -103,6 +103,7 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
     model.EraseDevice: Policy.RECORD_NOOP,
     model.Reconfigure: Policy.UNTRACKED,
     model.ForgetWriter: Policy.UNTRACKED,
+    model.SetRestart: Policy.UNTRACKED,
     model.HandOver: Policy.NONE,
 }
 

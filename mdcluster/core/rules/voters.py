@@ -25,6 +25,7 @@ from mdcluster.core.model import (
     Life,
     NodeId,
     RemoveVoter,
+    SetRestart,
     SetWitness,
     Voter,
     VoterChange,
@@ -137,6 +138,20 @@ def with_writer(cluster: ClusterState, life: Life, finished: Life | None = None)
         return cluster
     others = (one for one in cluster.writers if one not in (life, finished))
     return replace(cluster, writers=(*others, life)[-2 * NODES_MAX :])
+
+
+def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
+    """A delayed proposal of an earlier daemon undoes nothing that a later one has announced."""
+    new = change.restart
+    old = cluster.restart_of(new.life)
+    if (old is None and not new.window_ms) or (old is not None and old.start >= new.start):
+        return cluster
+    others = tuple(one for one in cluster.restarts if one is not old)
+    if not new.window_ms:
+        return replace(cluster, restarts=others)
+    # The watchdog may still have the timeout of the earlier announcement.
+    new = replace(new, window_ms=max(new.window_ms, old.window_ms if old else 0))
+    return replace(cluster, restarts=(*others, new)[-2 * NODES_MAX :])
 
 
 def _with(state: ClusterState, voter: Voter) -> ClusterState:

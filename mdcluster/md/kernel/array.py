@@ -14,7 +14,6 @@ array one after the other, but for `suspend`. The recipes were tried on Linux 6.
 
 import errno
 import logging
-import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -28,6 +27,7 @@ from mdcluster.blockdev import attribute
 from mdcluster.core.model import ArrayState, DeviceId, Member, MemberState
 from mdcluster.devnames import kernel_names
 from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.kernel import _helper, _syscalls
 from mdcluster.md.kernel.admission import Admission, PendingError
 from mdcluster.md.kernel.attached import Attached, flush
 from mdcluster.md.kernel.bad_blocks import BadBlocks
@@ -78,7 +78,6 @@ class KernelArray:
     sysfs and the device nodes are. gates: None to attach members without error gates.
     """
 
-    _opened: MdDevice | None = None
     _bitmap_due = False
     """Whether md takes one when it runs, and not before."""
     _due: tuple[tuple[Member, str], ...] = ()
@@ -227,12 +226,17 @@ class KernelArray:
             )
         if self.md.shown_sectors:
             self.link.create()
-        self._keep_open()
+        self.md.keep_open()
 
     def _take_bitmap(self) -> None:
         """As it is to be writable for that, and md waits for writes that have come: none may."""
         assert self.bitmap.slot is not None
         self.md.dir.write("array_state", "active")
+        if not (self.md.dir.path / "bitmap/location").exists():
+            raise DriverError(
+                f"array {self.md.name}: this kernel cannot add a bitmap to an array; boot one with "
+                "commit f2926a533d03 (Linux 7.1), or one before 6.18"
+            )
         self.table.retry(
             partial(self.md.dir.write, "bitmap/location", f"+{self.bitmap.slot.offset_sectors}")
         )
@@ -254,23 +258,13 @@ class KernelArray:
             self.shape.show(self.md.shown_sectors)
         self.reads.apply()
 
-    def _keep_open(self) -> None:
-        """So nobody stops it or makes it read-only behind the daemon: md refuses both for what is
-        open (drivers/md/md.c, do_md_stop and md_set_readonly)."""
-        try:
-            self._opened = MdDevice(self.md.device_path)
-        except DriverError as error:
-            log.warning("array %s: cannot protect it from being stopped: %s", self.md.name, error)
-
     def drop_page_cache(self) -> None:
-        if (opened := self._opened) is not None:
+        if (opened := self.md.opened) is not None:
             opened.drop_page_cache()
 
     def let_go(self) -> None:
         """Of the array, which runs on."""
-        if self._opened is not None:
-            self._opened.close()
-        self._opened = None
+        self.md.close()
 
     def prepare_syncs(self) -> None:
         """Full speed, and no waiting for arrays on other partitions of the same disks."""
@@ -298,7 +292,7 @@ class KernelArray:
         try:
             self._once_unused(self._admit_no_write, patience_s)
         finally:
-            self._keep_open()
+            self.md.keep_open()
         self.freezer.freeze()
 
     def _admit_no_write(self) -> None:
@@ -316,7 +310,7 @@ class KernelArray:
         except ArrayBusyError:
             if not self.md.dir.exists():
                 return True
-            self._keep_open()
+            self.md.keep_open()
             raise
         self.link.remove()
         self.record.path.unlink(missing_ok=True)
@@ -422,7 +416,7 @@ class KernelArray:
 
     def _is_claimed(self) -> bool:
         try:
-            os.close(os.open(self.md.device_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+            _helper.call(_syscalls.claim, self.md.device_path)
         except OSError:
             return True
         return False
@@ -472,7 +466,7 @@ class KernelArray:
         self.settled = False
         if self.md.shown_sectors:
             self.link.create()
-        self._keep_open()
+        self.md.keep_open()
 
     def settle(self) -> None:
         """Hold all its writes, stop its copying, release nothing."""

@@ -12,13 +12,13 @@ import struct
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from mdcluster.blockdev import attribute, sysfs_dir
 from mdcluster.md.driver import DriverError
-from mdcluster.md.kernel.state import kernel_version
+from mdcluster.md.kernel.state import OLD_MD, kernel_version
 from mdcluster.md.kernel.sysfs import ArrayDir, AttributeFault, MemberDir
 
 _SECTOR_BYTES: Final = 512
@@ -51,7 +51,9 @@ def start_readonly(array: ArrayDir, block_bytes: int, later: Iterable[str] = ())
         array.write("array_state", "readonly")
     elif array.read("level") == "raid10" and kernel_version() < (6, 9):
         _stack_limits(array, wanted, min(roles))
-        array.write("array_state", "readonly")
+        # A vendor may have backported the raid10 that takes its limits from spares instead.
+        with nullcontext() if kernel_version() == OLD_MD else _placeholder(array, wanted):
+            array.write("array_state", "readonly")
     else:
         with _placeholder(array, wanted):
             array.write("array_state", "readonly")

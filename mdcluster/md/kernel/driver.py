@@ -135,6 +135,7 @@ class KernelDriver:
             lambda: (running.array for running in self._arrays.values()),
             lambda array, device, why: self._reporter(array)(device, why, Doubt.NONE),
             write_deadline_ms,
+            lambda array: self._run(array, array.shape.reload_gates),
         )
 
     @property
@@ -408,11 +409,12 @@ class KernelDriver:
         await asyncio.gather(*map(self._block_reads_for_good, leased))
         for running in self._arrays.values():
             running.watch.stop()
-            running.array.let_go()
+        arrays = [running.array for running in self._arrays.values()]
         self._arrays.clear()
         self._flushes.stop()
         self._closes.close()
         self._gates.close()
+        await asyncio.gather(*(asyncio.to_thread(array.let_go) for array in arrays))
 
     # --- members -------------------------------------------------------------------------------
 

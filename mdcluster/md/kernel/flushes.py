@@ -1,13 +1,14 @@
-"""Detects members whose cache flushes fail.
+"""Detects members whose cache flushes fail, and gates that do not pass flushes on.
 
 md discards the result of a flush (md_end_flush in drivers/md/md.c), so the daemon sends its own
 to every member that was written since the last one.
 """
 
 import asyncio
+import logging
 import os
 import threading
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -19,6 +20,8 @@ from mdcluster.md.kernel.attached import Attached, flush, status_of
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 from mdcluster.metadata.device import REJECTED
 from mdcluster.workers import AccessLateError, Workers
+
+log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
 """Shorter than the time for which md keeps the bitmap bit of a completed write."""
@@ -32,7 +35,9 @@ class FlushMonitor:
         arrays: Callable[[], Iterable[KernelArray]],
         report: Callable[[ArrayId, DeviceId, str], None],
         deadline_ms: int,
+        reload_gates: Callable[[KernelArray], Awaitable[None]] | None = None,
     ) -> None:
+        self._reload_gates = reload_gates
         self._arrays = arrays
         self._report = report
         self._deadline_ms = deadline_ms
@@ -69,6 +74,8 @@ class FlushMonitor:
     async def _check(self, array: KernelArray, member: Attached, sectors: int) -> None:
         try:
             why = await self._workers.run(member.path, self._deadline_ms, partial(_flush, member))
+            if not why:
+                await self._check_gate(array, member)
         except AccessLateError:
             return  # no verdict: a device that hangs is handled elsewhere
         finally:
@@ -79,6 +86,19 @@ class FlushMonitor:
         status = status_of(member)  # what md has noticed, the watcher reports
         if array in self._arrays() and not (status.faulty or status.blocked):
             self._report(array.md.state.uuid, member.device, why)
+
+    async def _check_gate(self, array: KernelArray, member: Attached) -> None:
+        gate, reload = member.gate, self._reload_gates
+        if not (gate and reload) or array.table.waits_at_gate:
+            return
+        if await self._workers.run(
+            member.path, self._deadline_ms, lambda: gate.device.drops_flushes
+        ):
+            log.warning("%s has turned its write cache on; reloading its error gate", member.path)
+            try:
+                await reload(array)
+            except DriverError as error:  # the next write leads to another attempt
+                log.error("%s does not get the array's flushes yet: %s", member.path, error)
 
 
 def _in_use(member: Attached) -> bool:

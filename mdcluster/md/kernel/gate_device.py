@@ -20,7 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from mdcluster.blockdev import GATE_PREFIX, attribute
+from mdcluster.blockdev import GATE_PREFIX, attribute, write_cache
 from mdcluster.md.driver import DriverError
 from mdcluster.md.kernel.dm import DmDevice, DmError
 from mdcluster.md.kernel.failure import Position
@@ -72,13 +72,17 @@ class GateDevice:
             self.remove()
             raise
 
-    def adopt(self, *, faulty: bool) -> Position:
-        """Take over the devices of an earlier daemon; returns how they stand. faulty: for md."""
-        table = self._gate.status(table=True)
-        self.number = table.number
-        self._sectors = int(attribute(_sysfs(_text(self.number)), "size"))
+    def find(self) -> None:
+        """Look up the devices that a daemon has made."""
+        self.number = self._gate.status().number
+        self._sectors = int(attribute(_sysfs(_text(self.number)), "size") or 0)
         self._side = _text(self._park.status().number)
         self._main = _text(self._shim.status().number if self._shim.exists() else self.member)
+
+    def adopt(self, *, faulty: bool) -> Position:
+        """Take over the devices of an earlier daemon; returns how they stand. faulty: for md."""
+        self.find()
+        table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.words
         if table.suspended:  # killed in `pass_errors`
             self.arm()
@@ -157,6 +161,15 @@ class GateDevice:
     def suspend_park(self) -> None:
         self._park.suspend()
 
+    def begin_standby(self) -> None:
+        """Let an open gate park its I/O by itself at the next path error, without a daemon."""
+        self.suspend_park()
+        self.park()
+
+    def end_standby(self) -> None:
+        self._gate.message(f"fail_path {self._side}")
+        self.unpark()
+
     def unpark(self) -> None:
         """Send the parked requests to the member."""
         self._park.resume()
@@ -188,8 +201,14 @@ class GateDevice:
     def is_outgrown(self) -> bool:
         return self.member_sectors > int(attribute(_sysfs(_text(self.number)), "size") or 0)
 
+    @property
+    def drops_flushes(self) -> bool:
+        """A mapped device keeps the cache mode that its member had when its table was loaded."""
+        modes = [write_cache(_sysfs(_text(number))) for number in (self.member, self.number)]
+        return modes == ["write back", "write through"]
+
     def grow(self) -> None:
-        """To the member's present size. Only of an open gate, while no write is in flight."""
+        """To the member's present size and cache mode. Only of an open gate without writes."""
         self._sectors = self.member_sectors
         self._reset_park()
         if self._shim.exists():

@@ -367,14 +367,18 @@ class Gates:
         gate.device.remove()
 
     def close(self) -> None:
-        """Let go of all gates. They stay as they are."""
+        """Let go of all gates. Open ones stay open, and closed ones closed."""
         with self._lock:
             gates, self._gates = self._gates, {}
             if self._stop_fd is not None:
                 os.close(self._stop_fd)
             self._stop_fd = None
         for gate in gates.values():
+            is_open = gate.failure.position is Position.OPEN
             gate.end()
+            with suppress(DriverError):
+                if is_open and not gate.device.retry_in_flight:
+                    gate.device.begin_standby()
 
     def _watch(self, gate: Gate) -> Gate:
         with self._lock:

@@ -11,13 +11,13 @@ goes through while another thread drains I/O under that lock.
 """
 
 import errno
-import fcntl
-import os
 import struct
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 from mdcluster.md.driver import ArrayBusyError, DriverError
+from mdcluster.md.kernel import _helper, _syscalls
 
 MD_MAJOR: Final = 9
 
@@ -99,18 +99,17 @@ class MdDevice:
         """DriverError if it cannot be opened."""
         self.path = path
         try:
-            self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            self._handle = _helper.call(_syscalls.open_device, path)
         except OSError as error:
             raise DriverError(f"{path} cannot be opened: {error.strerror}") from None
 
     def close(self) -> None:
-        fd, self._fd = self._fd, -1
-        if fd >= 0:
-            os.close(fd)
+        with suppress(OSError):  # the helper has been stopped
+            _helper.call(_syscalls.close_device, self._handle)
 
     def drop_page_cache(self) -> None:
         """Clean pages only; the writeback of dirty ones begins. Raises OSError."""
-        os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        _helper.call(_syscalls.drop_page_cache, self._handle)
 
     def __enter__(self) -> "MdDevice":
         return self
@@ -149,13 +148,12 @@ class MdDevice:
 
     def _call(self, request: int, argument: bytes | int) -> bytes:
         try:
-            result = fcntl.ioctl(self._fd, request, argument)
+            return _helper.call(_syscalls.ioctl, self._handle, request, argument)
         except OSError as error:
             what = f"{self.path}: {_NAMES[request]}: {error.strerror}"
             if error.errno == errno.EBUSY:
                 raise ArrayBusyError(f"{what}; it is in use") from None
             raise DriverError(what) from None
-        return result if isinstance(result, bytes) else b""
 
 
 def _encoded(device: tuple[int, int]) -> int:

@@ -11,6 +11,8 @@ from glob import iglob
 from pathlib import Path
 from typing import NamedTuple
 
+from mdcluster.md.kernel import _helper, _syscalls
+
 
 class Opener(NamedTuple):
     text: str
@@ -18,9 +20,9 @@ class Opener(NamedTuple):
 
 
 def find_opener(device: str, sysfs: Path) -> Opener | None:
-    """A user of the device or of one of its partitions, other than this process."""
+    """A user of the device or of one of its partitions, other than the daemon."""
     try:
-        os.close(os.open(device, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
+        _helper.call(_syscalls.claim, device)
     except OSError as error:
         if error.errno == errno.EBUSY:
             return Opener("mounted, or claimed by another device or program", lasting=True)
@@ -31,9 +33,10 @@ def find_opener(device: str, sysfs: Path) -> Opener | None:
         with suppress(OSError):
             if os.fsdecode(backing.read_bytes()).strip() in nodes:
                 return Opener(f"it backs {backing.parts[-3]}", lasting=True)
+    own = _helper.own_pids()
     for link in iglob("/proc/[0-9]*/fd/*"):
         pid = int(link.split("/")[2])
         with suppress(OSError):  # readlink, since stat would hang on a dead network mount
-            if pid != os.getpid() and os.readlink(link) in nodes:
+            if pid not in own and os.readlink(link) in nodes:
                 return Opener(f"open by process {pid}", lasting=False)
     return None

@@ -5,10 +5,10 @@ another node was writing, if only by udev, would stay.
 """
 
 import logging
-import os
 from functools import partial
 
 from mdcluster.core.model import ARRAYS_MAX, ArrayId, ArrayState
+from mdcluster.md.kernel import _helper, _syscalls
 from mdcluster.workers import AccessLateError, Workers
 
 log = logging.getLogger(__name__)
@@ -38,5 +38,8 @@ class PageCaches:
 
 
 def drop_page_cache(path: str) -> None:
-    with open(path, "rb", buffering=0) as device:
-        os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    handle = _helper.call(_syscalls.open_device, path)
+    try:
+        _helper.call(_syscalls.drop_page_cache, handle)
+    finally:
+        _helper.call(_syscalls.close_device, handle)

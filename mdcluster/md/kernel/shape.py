@@ -14,7 +14,7 @@ from mdcluster.md.kernel.holds import SuspendedRanges
 from mdcluster.md.kernel.members import Roles
 from mdcluster.md.kernel.reads import ReadPolicy
 from mdcluster.md.kernel.record import Record
-from mdcluster.md.kernel.state import SAMPLE_GAP_S, ArrayDevice, kernel_version, run_in_thread
+from mdcluster.md.kernel.state import SAMPLE_GAP_S, ArrayDevice, run_in_thread
 from mdcluster.md.kernel.table import MemberTable
 from mdcluster.md.raid import geometry_of
 
@@ -87,7 +87,7 @@ class Shape:
         """md waits for all I/O where it has a bitmap, and keeps only those bits of it that it has
         to copy (md_bitmap_resize of drivers/md/md-bitmap.c): all that a member may miss are."""
         if size_sectors > self.md.state.size_sectors:
-            self._grow_gates()
+            self.reload_gates()
             for member in self.table.members.values():
                 member.dir.write("size", size_sectors // 2)
         elif self.bitmap.slot is not None and self.table.was_degraded:
@@ -102,12 +102,13 @@ class Shape:
             self.bitmap.slot.resize()
         self.reads.apply()
 
-    def _grow_gates(self) -> None:
+    def reload_gates(self) -> None:
+        """Those whose members have grown, or have turned their write caches on."""
         gates = [m.gate for m in self.table.members.values() if m.gate and not m.failed]
-        if outgrown := [gate for gate in gates if gate.device.is_outgrown]:
+        if outdated := [x for x in gates if x.device.is_outgrown or x.device.drops_flushes]:
             with self.ranges.all_suspended():
                 self.md.until(lambda: self.table.is_quiet, "md did not finish its writes")
-                for gate in outgrown:
+                for gate in outdated:
                     gate.grow()
 
     def _room_sectors(self, member: Attached) -> int:
@@ -147,9 +148,8 @@ class Shape:
                     fresh = chunk_sectors not in (0, self.md.state.bitmap_chunk_sectors)
                     if fresh:
                         self.md.state = replace(self.md.state, bitmap_chunk_sectors=chunk_sectors)
-                    self.bitmap.configure(
-                        slot_offset_sectors, has_head=kernel_version() >= (6, 18), fresh=fresh
-                    )
+                    has_head = not (self.md.dir.path / "bitmap/metadata").exists()
+                    self.bitmap.configure(slot_offset_sectors, has_head=has_head, fresh=fresh)
                     self._move_bitmap(f"+{slot_offset_sectors}")
             finally:
                 self.bitmap.use(self.bitmap.slot if self.bitmap.is_in_use() else None)

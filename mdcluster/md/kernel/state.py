@@ -1,6 +1,7 @@
 """The md device of a kernel array: its shape, sysfs attributes and raid thread. Blocking."""
 
 import errno
+import logging
 import os
 import re
 import threading
@@ -25,6 +26,8 @@ from mdcluster.md.kernel.sysfs import (
 )
 from mdcluster.md.raid import Geometry, geometry_of
 
+log = logging.getLogger(__name__)
+
 DEV: Final = Path("/dev")
 _THREADS: Final = KernelThreads()
 TRY_S: Final = 0.005
@@ -35,6 +38,7 @@ DEVICES_S: Final = 300.0
 """How long a disk may keep what was sent to it: of a SCSI one five retries of 30 s are usual, and
 resets of its bus."""
 SILENT_S: Final = 1.0
+_OPEN_S: Final = 0.5
 _PENDING: Final = "write-pending"
 FIRST_ASKS: Final = ("clean", _PENDING)
 """States in which md lets the next write wait until it is told `active`. To hold writes then would
@@ -68,6 +72,9 @@ class ArrayDevice:
         self.root, self.dev = root, dev
         self.geometry: Geometry = geometry_of(self.state)
         self.thread: Path | None = None  # of the raid thread in /proc
+        self.opened: MdDevice | None = None
+        self._wants_open = False
+        self._opening = threading.Lock()
 
     @property
     def name(self) -> str:
@@ -138,14 +145,52 @@ class ArrayDevice:
             time.sleep(TRY_S)
 
     def set_faulty(self, number: tuple[int, int]) -> None:
-        """Takes no lock of md's."""
-        with MdDevice(self.device_path) as array:
+        """The ioctl takes no lock of md's. A running array is not opened for it: that would wait
+        behind a `sync`, which may be waiting for this very member."""
+        try:
+            if (opened := self.opened) is not None:
+                opened.set_disk_faulty(number)
+            elif self._wants_open:
+                self.member_dir(number).write("state", "faulty")
+            else:
+                with MdDevice(self.device_path) as array:
+                    array.set_disk_faulty(number)
+        except (ArrayBusyError, AttributeFault) as error:
+            if isinstance(error, AttributeFault) and error.errno != errno.EBUSY:
+                raise
+            # Once md has given up on a last member, it answers EBUSY for the others too.
+            if "faulty" not in self.member_dir(number).flags:
+                raise ArrayBusyError(str(error)) from None
+
+    def keep_open(self) -> None:
+        """md then refuses other programs a stop or a change to read-only (do_md_stop and
+        md_set_readonly). An open that waits behind a `sync` is completed in the background."""
+
+        def open_device() -> None:
             try:
-                array.set_disk_faulty(number)
-            except ArrayBusyError:
-                # Once md has given up on a last member, it answers EBUSY for the others too.
-                if "faulty" not in self.member_dir(number).flags:
-                    raise
+                device = MdDevice(self.device_path)
+            except DriverError as error:
+                log.warning("array %s: cannot protect it from being stopped: %s", self.name, error)
+                return
+            with self._opening:
+                if self._wants_open and self.opened is None:
+                    self.opened = device
+                    return
+            device.close()
+
+        self._wants_open = True
+        thread = threading.Thread(target=open_device, name="md open", daemon=True)
+        thread.start()
+        thread.join(_OPEN_S)
+
+    def close(self) -> None:
+        """A close that waits behind a `sync` is completed in the background."""
+        with self._opening:
+            opened, self.opened, self._wants_open = self.opened, None, False
+        if opened is not None:
+            thread = threading.Thread(target=opened.close, name="md close", daemon=True)
+            thread.start()
+            thread.join(_OPEN_S)
 
     def member_dir(self, number: tuple[int, int]) -> MemberDir:
         return self.dir.member(block_name(number, self.root).replace("/", "!"))

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel import _helper, _syscalls
 
 SYS: Final = Path("/sys")
 READ_BYTES_MAX: Final = 1 << 16
@@ -87,11 +88,7 @@ def write_attribute(path: Path, value: str | int) -> None:
     """One write(2) of the whole text, as sysfs wants it. Raises AttributeFault."""
     text = str(value)
     try:
-        fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        try:
-            os.write(fd, text.encode("ascii"))
-        finally:
-            os.close(fd)
+        _helper.call(_syscalls.write, str(path), text.encode("ascii"))
     except OSError as error:
         raise AttributeFault(path, text, error) from None
 

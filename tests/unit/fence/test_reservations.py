@@ -31,12 +31,15 @@ class Disk:
     before_register: object = None
     can_abort: bool = True
     aborts: int = 0
+    refuses_abort: bool = False
+    shared_registration: bool = False  # among the paths of a host
+    rescans: tuple = ()
 
 
 class FakeLun:
     def __init__(self, disk, initiator, path, port=""):
         self.disk, self.host, self.path, self.port = disk, initiator, path, port
-        self.initiator = initiator + port
+        self.initiator = initiator + port * (not disk.shared_registration)
         self.instance = Path(path).name + port
         self.can_abort = disk.can_abort
 
@@ -67,7 +70,7 @@ class FakeLun:
 
     def preempt(self, key, victim, abort):
         self.disk.aborts += abort
-        if self.disk.no_preempt:
+        if self.disk.no_preempt or (abort and self.disk.refuses_abort):
             raise ReservationError(f"{self.path}: unreachable")
         if allowed := self._has(key) and victim in self.disk.keys.values():
             self.disk.keys = {i: k for i, k in self.disk.keys.items() if k != victim}
@@ -77,6 +80,9 @@ class FakeLun:
         return self._has(0) and self.disk.reserved
 
     def reread_cache_mode(self):
+        self.disk.rescans += (self.instance,)
+
+    def follow_cache_mode(self):
         pass
 
 
@@ -337,3 +343,60 @@ async def test_a_target_that_forgot_its_keys_is_reserved_once_all_users_are_back
     await follower.refresh(san.d1)
     await writer.keep_reserved(san.d1, "ab")
     assert disk.reserved and disk.keys == {"a": key_of("a"), "b": key_of("b")}
+
+
+async def test_paths_that_share_one_registration_join_at_the_first_attempt(tmp_path):
+    san = San(tmp_path)
+    san.disks[san.d1] = disk = Disk(ports=("1", "2"), shared_registration=True)
+    await san.daemon("a").register(san.d1)
+    assert disk.keys == {"a": key_of("a")}
+
+
+async def test_a_target_that_cannot_abort_is_preempted_and_waited_for(san):
+    for disk in san.disks.values():
+        disk.refuses_abort = True
+    now_ms = [boottime_ms()]
+    fence = san.fence(clock=lambda: now_ms[0])
+    assert isinstance(await fence.fence(SILENT), Waits)
+    assert san.registered() == ["a", "a"]
+    now_ms[0] += Timing().landed_ms
+    assert isinstance(await fence.fence(SILENT), Confirmed)
+
+
+async def test_each_path_is_rescanned_once_per_boot_when_it_answers(tmp_path):
+    san = San(tmp_path)
+    san.disks[san.d1] = disk = Disk(ports=("1", "2"), dead_ports=("2",))
+    await san.daemon("a").register(san.d1, verify=True)
+    assert disk.rescans == ("d11",)
+    disk.dead_ports = ()
+    for _ in range(2):
+        await san.daemon("a").register(san.d1, verify=True)
+    assert disk.rescans == ("d11", "d12")
+
+
+async def test_a_rescan_that_the_daemon_did_not_finish_is_repeated(san, monkeypatch):
+    def fail(lun):
+        raise ReservationError("rescan")
+
+    with monkeypatch.context() as patch, pytest.raises(ReservationError):
+        patch.setattr(FakeLun, "reread_cache_mode", fail)
+        await san.daemon("c").register(san.d1)
+    before = san.disks[san.d1].rescans
+    await san.daemon("c").register(san.d1)
+    assert san.disks[san.d1].rescans == (*before, "d1")
+
+
+async def test_a_device_is_no_longer_covered_when_its_name_leaves_the_settings(san):
+    daemon = san.daemon("a")
+    assert daemon.covers(san.d1)
+    daemon.patterns = [san.d2]
+    assert (daemon.covers(san.d1), daemon.covers(san.d2)) == (False, True)
+
+
+async def test_an_announced_restart_is_waited_for_but_not_for_ever(san):
+    now_ms = [59_000]
+    fence, ask = san.fence(clock=lambda: now_ms[0]), replace(SILENT, restart_ms=60_000)
+    assert "is restarting" in (await fence.fence(ask)).why
+    assert san.registered() == ["ab", "ab"]
+    now_ms[0] = 60_000
+    assert isinstance(await fence.fence(ask), Confirmed)

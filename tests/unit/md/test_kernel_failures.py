@@ -653,7 +653,7 @@ async def test_a_second_member_that_fails_is_let_go_as_well(
 
 def taken_over(md, root, monkeypatch, notes=None):
     """By the next daemon."""
-    monkeypatch.setattr(KernelArray, "_keep_open", lambda _: None)
+    monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
         md.attribute(name, str(value))

@@ -18,14 +18,14 @@ PROTOCOLS = {
     3: "a43a5796ea21",
     4: "0ff0b361f801",
     5: "1231650cb9d6",
-    6: "2c6eb263f1ea",
+    6: "1873378c01fa",
 }
 JOURNALS = {
     2: "8eea1d36b1cd",
     3: "a0e216d83c9f",
     4: "b6bb560a80c2",
     5: "41b299308590",
-    6: "277e4f6c9f15",
+    6: "5a1d147cf43e",
 }
 """Each number with the fingerprint of its classes. What has been released stays as it is."""
 

@@ -22,6 +22,11 @@ udevadm control --reload
 systemctl enable remote-fs.target  # a preset of every installation
 systemctl enable --now mdclusterd
 """
+SOFTDOG = """
+mkdir -p /etc/systemd/system.conf.d
+echo softdog >/etc/modules-load.d/softdog.conf; modprobe softdog
+printf '[Manager]\\nRebootWatchdogSec=off\\n' >/etc/systemd/system.conf.d/watchdog.conf
+"""
 WRITE_FILES = """
 set -e; cd $0
 for n in $(seq 2000); do seq $n $((n + 999)) >$1-$n; sync $1-$n .; echo $n; sleep 0.3; done
@@ -41,9 +46,12 @@ def lab_with(size_mib, count=2):
 class Hosts(VmCluster):
     """systemd runs the daemons."""
 
-    def __init__(self, lab):
+    def __init__(self, lab, watchdog_ms=0):
         super().__init__(
-            lab, '[quorum]\ndisk = "/dev/mapper/quorum"\n', driver='members = ["/dev/mapper/d?"]\n'
+            lab,
+            '[quorum]\ndisk = "/dev/mapper/quorum"\n',
+            driver='members = ["/dev/mapper/d?"]\n',
+            watchdog_ms=watchdog_ms,
         )
         self.daemons = dict.fromkeys(guest.name for guest in lab.guests)
 
@@ -51,7 +59,7 @@ class Hosts(VmCluster):
         initialize(str(self.image("quorum")))
         for guest in self.lab.guests:
             self.configure(guest, timing={"device_timeout_ms": 30_000})
-        self.each(INSTALL)
+        self.each(SOFTDOG * bool(self._watchdog_ms) + INSTALL)
         self.until_all_vote()
 
     def each(self, command):

@@ -32,6 +32,7 @@ class ReservedProof(Proof):
         cluster.create("data", *MEMBERS, options="--assume-clean")
         self.blocks = spread(BLOCKS, cluster.detail().array_sectors // 8, 2, seed=1)
         self.until_reserved()
+        self.on_lun("node1", "d1", "lun.check_support()")
 
     def on_lun(self, name, disk, call, **options):
         """What this expression of `lun` prints on that node."""

@@ -1,0 +1,98 @@
+"""Fails all I/O of this host's arrays, from sysfs alone, so that the host can shut down. Blocking.
+
+md acknowledges a write that only one member has taken. So the caller must first end every program
+that could pass an acknowledgement on, and the daemon. The bitmaps stay as they are, and the other
+nodes resync as after a crash.
+"""
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from mdcluster.blockdev import GATE_PREFIX, attribute, is_gate
+from mdcluster.md.driver import DriverError
+from mdcluster.md.kernel.gate_device import GateDevice
+from mdcluster.md.kernel.sysfs import ArrayDir, MemberDir
+
+
+def gates_of(array: ArrayDir) -> list[GateDevice]:
+    return [_gate(member.block) for member in array.members() if is_gate(member.block)]
+
+
+def _gate(device: Path) -> GateDevice:
+    major, minor = attribute(device, "dm/name").removeprefix(GATE_PREFIX).split("_")
+    gate = GateDevice((int(major), int(minor)))
+    gate.find()
+    return gate
+
+
+def holds_io(array: ArrayDir) -> bool:
+    """Whether some request to the array would have to wait for the daemon."""
+    if array.state in ("clear", "inactive"):
+        return False
+    lo, hi = array.suspended_sectors
+    if lo < hi or array.state == "write-pending":
+        return True
+    members = [member for member in array.members() if member.slot >= 0]
+    if any("blocked" in member.flags for member in members):
+        return True
+    gated = (m.block for m in members if is_gate(m.block) and "faulty" not in m.flags)
+    return any(_gate(device).failed_paths()[0] for device in gated)
+
+
+class Abandonment:
+    """Call `advance` repeatedly. Each step has a thread, since one may wait for a later one."""
+
+    def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
+        self._arrays = arrays
+        self._steps: dict[tuple[Path, str], threading.Thread] = {}
+        gates = []
+        for array in arrays:
+            with suppress(DriverError):  # it has just been stopped
+                gates += gates_of(array)
+        # A write that is released below must find every gate closed.
+        for step in (GateDevice.close, GateDevice.fail_io, GateDevice.drop_parked):
+            for gate in gates:
+                with suppress(DriverError):
+                    step(gate)
+
+    def advance(self) -> bool:
+        """Whether no write of this host can reach a member any more."""
+        done = True
+        for array in self._arrays:
+            with suppress(DriverError):  # it has just been stopped
+                done &= self._advance(array)
+        return done
+
+    def _advance(self, array: ArrayDir) -> bool:
+        members = [member for member in array.members() if member.slot >= 0]
+        for member in members:
+            if "faulty" not in member.flags or "blocked" in member.flags:
+                self._start(member.path, "state", partial(_fail, array, member))
+        is_cut_off = all(is_gate(m.block) or "faulty" in m.flags for m in members)
+        if is_cut_off and array.state == "write-pending":
+            self._start(array.path, "array_state", partial(array.write, "array_state", "active"))
+        if is_cut_off and array.suspended_sectors[1]:
+            self._start(array.path, "suspend_hi", partial(array.write, "suspend_hi", 0))
+        return is_cut_off and not any(member.writes_in_flight for member in members)
+
+    def _start(self, place: Path, name: str, step: Callable[[], None]) -> None:
+        def attempt() -> None:
+            with suppress(DriverError):
+                step()
+
+        before = self._steps.get((place, name))
+        if before is None or not before.is_alive():
+            self._steps[place, name] = threading.Thread(target=attempt, daemon=True)
+            self._steps[place, name].start()
+
+
+def _fail(array: ArrayDir, member: MemberDir) -> None:
+    array.write("fail_last_dev", 1)
+    with suppress(DriverError):  # md answers EBUSY for the last member, and fails it
+        member.write("state", "faulty")
+    if "faulty" in member.flags:
+        member.write("state", "-write_error")
+        member.write("state", "-blocked")

@@ -1,0 +1,124 @@
+"""Makes the calls of `_syscalls.py` in a helper process. Blocking.
+
+A process that sleeps on an array cannot exit, and only a daemon can release the I/O that it waits
+for. Even `close` sleeps while `sync` waits for the array. So the daemon, which holds the state
+directory, the ports and the watchdog, never opens an array or writes one of its attributes. Its
+helper does, and may linger until the next daemon has released the I/O.
+
+Without a running helper, as in the self-test, the calling thread makes the call.
+"""
+
+import errno
+import marshal
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final, TypeVar, TypeVarTuple, cast
+
+from mdcluster.md.kernel import _syscalls
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+IDLE_CHANNELS_MAX: Final = 8
+EXIT_S: Final = 1.0
+"""How long a stopping daemon waits for its helper to close the arrays."""
+
+
+class HelperLostError(RuntimeError):
+    """The outcome of its calls is unknown, so the daemon has to start again."""
+
+    def __init__(self) -> None:
+        super().__init__("the helper process for md has ended")
+
+
+class _Helper:
+    def __init__(self) -> None:
+        self._control, theirs = _socket_pair()
+        command = [sys.executable, "-I", "-S", _syscalls.__file__, str(os.getpid())]
+        with theirs:
+            self.process = subprocess.Popen(
+                command, stdin=theirs.fileno(), stdout=subprocess.DEVNULL, start_new_session=True
+            )
+        self._idle: list[socket.socket] = []
+        self._stopping = False
+        if not self._control.recv(_syscalls.MESSAGE_BYTES):
+            raise HelperLostError
+        threading.Thread(target=self._watch, name="md helper", daemon=True).start()
+
+    def _watch(self) -> None:
+        """The daemon ends when an exception ends one of its threads."""
+        with self._control:
+            self._control.recv(1)
+        if not self._stopping:
+            raise HelperLostError
+
+    def call(self, name: str, *arguments: Any) -> object:
+        try:
+            channel = self._channel()
+            channel.send(marshal.dumps((name, *arguments)))
+            reply = channel.recv(_syscalls.MESSAGE_BYTES)
+        except OSError:
+            reply = b""
+        if not reply and self._stopping:
+            raise OSError(errno.ECANCELED, "the daemon is stopping")
+        if not reply:
+            raise HelperLostError
+        if len(self._idle) < IDLE_CHANNELS_MAX:
+            self._idle.append(channel)
+        else:
+            channel.close()
+        number, result = marshal.loads(reply)
+        if number:
+            raise OSError(number, os.strerror(number))
+        return result
+
+    def _channel(self) -> socket.socket:
+        with suppress(IndexError):
+            return self._idle.pop()
+        ours, theirs = _socket_pair()
+        with theirs:
+            socket.send_fds(self._control, [b"."], [theirs.fileno()])
+        return ours
+
+    def stop(self) -> None:
+        self._stopping = True
+        self.process.kill()
+        with suppress(subprocess.TimeoutExpired):
+            self.process.wait(EXIT_S)
+        while self._idle:
+            self._idle.pop().close()
+
+
+def _socket_pair() -> tuple[socket.socket, socket.socket]:
+    return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+
+
+_helpers: list[_Helper] = []
+
+
+@contextmanager
+def running() -> Iterator[None]:
+    """For the main thread of a process that exits afterwards: the helper dies with the thread that
+    started it, and later calls fail instead of sleeping in this process."""
+    _helpers[:] = [helper := _Helper()]
+    try:
+        yield
+    finally:
+        helper.stop()
+
+
+def call(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    """function: one of `_syscalls.py`. Raises its OSError."""
+    if not _helpers:
+        return function(*arguments)
+    return cast("T", _helpers[0].call(function.__name__, *arguments))
+
+
+def own_pids() -> set[int]:
+    """The processes that have arrays open on the daemon's behalf."""
+    return {os.getpid(), *(helper.process.pid for helper in _helpers)}

@@ -1,0 +1,67 @@
+"""The helper process, with a FIFO in place of an array that keeps its callers waiting."""
+
+import errno
+import os
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from mdcluster.md.kernel import _helper, _syscalls
+
+
+@pytest.fixture
+def helper(monkeypatch):
+    monkeypatch.setattr(_helper, "_helpers", [])
+    with _helper.running():
+        yield _helper._helpers[0]
+
+
+def test_results_and_errors_come_back_while_another_call_sleeps(helper, tmp_path):
+    os.mkfifo(fifo := tmp_path / "fifo")
+    (file := tmp_path / "attribute").touch()
+    with ThreadPoolExecutor() as pool:
+        sleeping = pool.submit(_helper.call, _syscalls.write, str(fifo), b"late")
+        _helper.call(_syscalls.write, str(file), b"idle")
+        with pytest.raises(FileNotFoundError):
+            _helper.call(_syscalls.claim, str(tmp_path / "absent"))
+        assert (file.read_bytes(), sleeping.done()) == (b"idle", False)
+        assert fifo.read_bytes() == b"late"
+
+
+def test_only_the_helper_has_the_device_open_and_handles_are_not_reused(helper, tmp_path):
+    def openers():
+        links = ((pid, x) for pid in _helper.own_pids() for x in os.scandir(f"/proc/{pid}/fd"))
+        return [pid for pid, link in links if os.path.realpath(link) == str(file)]
+
+    (file := tmp_path / "device").touch()
+    first = _helper.call(_syscalls.open_device, str(file))
+    assert openers() == [helper.process.pid]
+    _helper.call(_syscalls.close_device, first)
+    assert openers() == []
+    _helper.call(_syscalls.open_device, str(file))
+    with pytest.raises(OSError, match=os.strerror(errno.EBADF)):
+        _helper.call(_syscalls.drop_page_cache, first)
+
+
+def test_a_lost_helper_ends_the_daemon_and_is_no_error_of_a_device(helper, monkeypatch):
+    ended = threading.Event()
+    monkeypatch.setattr(threading, "excepthook", lambda _: ended.set())
+    helper.process.kill()
+    assert ended.wait(60)
+    with pytest.raises(_helper.HelperLostError):
+        _helper.call(_syscalls.claim, "/dev/null")
+
+
+def test_the_helper_dies_with_its_daemon():
+    """The pipe ends when the helper, which has inherited it, has gone too."""
+    script = (
+        "import os; from mdcluster.md.kernel import _helper\n"
+        "with _helper.running(): os.kill(os.getpid(), 9)"
+    )
+    ran = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, timeout=60, check=False
+    )
+    assert (ran.returncode, ran.stderr) == (-9, b"")
