@@ -55,7 +55,8 @@ AREAS = {
         "test_other_eyes.py::test_all_words_agree[6.1-0]",
     ),
     "host": Area(
-        "boot setup package systemd hosts hosts_watchdog unit_templates udev cures",
+        "boot setup package systemd hosts hosts_reservations hosts_watchdog unit_templates udev "
+        "cures",
         "test_boot.py::test_recipe[6.12]",
     ),
     "upgrade": Area(

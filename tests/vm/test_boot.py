@@ -34,7 +34,7 @@ def test_recipe(lab, hosts):
     assert "data d2: node1 " in watch and " ms" in watch
 
     during = Files(hosts, node1)
-    during.progress()
+    hosts.restart_daemons(during)
     hosts.each("sync -f /")
     assert "node1 was fenced after" in shell(node2, "mdcadm --fence-drill node1")
     assert hosts.fenced() == {"node1"} and not node1.alive

@@ -6,10 +6,10 @@ import pytest
 
 from tests.vm.cluster import gates, tenant
 from tests.vm.cluster.recipes import shell
+from tests.vm.cluster.tenant import GAVE_UP
 from tests.vm.lab.fencing import Mood
 
 LAB = tenant.LAB
-GAVE_UP = "ending all programs"
 pytestmark = pytest.mark.kernel("6.12")
 
 
@@ -42,18 +42,15 @@ def test_a_daemon_is_replaced_while_sync_waits_at_a_gate(cluster):
 
 @pytest.mark.parametrize("role", ["writer", "follower"])
 def test_a_slow_restart_gets_nobody_fenced(cluster, role):
-    cluster.make_writer(cluster.host if role == "writer" else cluster.peer)
-    cluster.restart_slowly()
-    cluster.verify()
+    cluster.restart_slowly(role)
     assert not cluster.fenced()
 
 
 def test_a_host_that_dies_in_its_restart_is_fenced(cluster):
-    shell(cluster.host, "systemctl kill --kill-whom=main --signal=INT mdclusterd")
-    cluster.until(lambda: cluster.daemon_property("MainPID") == "0", "the daemon has stopped")
+    cluster.announce_and_stay_away()
     cluster.host.freeze()
     assert cluster.until(lambda: not cluster.host.alive, "the agent switches it off") > 30
-    cluster.until(lambda: cluster.detail().running == ("node1",), "it counts as fenced")
+    cluster.until_fenced()
     cluster.switch_on()
     cluster.verify()
 
@@ -105,6 +102,6 @@ def test_a_shutdown_without_storage_or_daemon_ends(cluster):
     assert after > before, "a closed gate keeps the CPU busy"
     assert GAVE_UP in cluster.power_off()
     cluster.lab.fence.mend()
-    cluster.until(lambda: cluster.detail().running == ("node1",), "it counts as fenced")
+    cluster.until_fenced()
     cluster.switch_on()
     cluster.verify()

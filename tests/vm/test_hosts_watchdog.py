@@ -1,8 +1,9 @@
-"""Restarts and shutdowns of a host that has a watchdog of 10 s."""
+"""Restarts, shutdowns and the CPU share of a host that has a watchdog of 10 s."""
 
 import pytest
 
-from tests.vm.cluster import tenant
+from tests.vm.cluster import gates, tenant
+from tests.vm.cluster.recipes import shell
 
 LAB = tenant.LAB
 pytestmark = pytest.mark.kernel("6.12")
@@ -15,16 +16,42 @@ def cluster(lab, request):
 
 @pytest.mark.parametrize("role", ["writer", "follower"])
 def test_a_slow_restart_resets_no_host(cluster, role):
-    cluster.make_writer(cluster.host if role == "writer" else cluster.peer)
-    cluster.restart_slowly()
-    cluster.verify()
+    cluster.restart_slowly(role)
     assert cluster.host.read_text("/sys/class/watchdog/watchdog0/timeout") == "10\n"
+
+
+def test_a_host_that_dies_in_its_restart_is_reset_before_it_counts_as_fenced(cluster):
+    cluster.make_writer(cluster.peer)
+    cluster.announce_and_stay_away()
+    cluster.until_fenced()
+    assert not cluster.host.alive
+    cluster.switch_on()
+    cluster.verify()
+
+
+def test_other_programs_keep_most_of_the_cpu(cluster):
+    host = cluster.host
+    cluster.make_writer(host)
+    cluster.create("raw", "d3", "d4", options="--assume-clean")
+    shell(host, "systemctl stop write-files; mdcadm --action=repair /dev/md/raw")
+    shares = [cluster.cpu_share("in a repair")]
+    assert cluster.detail("raw").sync is not None
+    shell(host, "mdcadm --action=idle /dev/md/raw")
+    cluster.lose_storage(("d3", "d4"))
+    writing = host.spawn("write", "dd if=/bin/sh of=/dev/md/raw bs=4096 count=1 oflag=direct")
+    cluster.until(lambda: gates.is_closed(host, "d3"), "the gate holds the write")
+    shares.append(cluster.cpu_share("in an outage"))
+    cluster.restore_storage(("d3", "d4"))
+    assert writing.wait(tenant.SHUTDOWN_S) == 0
+    shell(host, "mdcadm --stop --all-nodes /dev/md/raw; systemctl start write-files")
+    cluster.verify()
+    assert min(shares) >= 0.7
 
 
 def test_a_shutdown_without_storage_powers_the_host_off(cluster):
     cluster.make_writer(cluster.peer)
     cluster.lose_storage()
     cluster.until_writes_wait()
-    assert "ending all programs" in cluster.power_off()
+    assert tenant.GAVE_UP in cluster.power_off()
     cluster.switch_on()
     cluster.verify()

@@ -80,6 +80,7 @@ def test_recipe(lab, hosts):
     until_only_on(hosts, node2)
 
     shell(node2, "systemctl restart libvirtd")
+    hosts.restart_daemons()
     until_only_on(hosts, node2)
     guest_io(node2, "write", 3)
 

@@ -1,7 +1,7 @@
 """The recipes of FILE-SYSTEMS.md and LVM.md: a cluster file system beside a volume group.
 
-Both go through a boot of all hosts, growth, a member failure, the writer's power cut and a split
-network, all but the boot under load.
+Both go through a boot of all hosts, growth, restarts of the daemons, a member failure, the writer's
+power cut and a split network, all but the boot under load.
 """
 
 import re
@@ -75,6 +75,7 @@ def test_recipe(lab, hosts, file_system, lvm):
     hosts.until_in_sync("data")
     hosts.until_in_sync("pool")
 
+    hosts.restart_daemons(*loads)
     hosts.make_writer(node2)
     hosts.lose_member("data", *loads)
     hosts.lose_member("pool", *loads, disk="d4")

@@ -48,6 +48,8 @@ def test_recipe(lab, hosts):
     move(owner, "db")
     assert owner_of(hosts, "data") is owner and not hosts.fenced()
     loads.append(Files(hosts, owner))
+    hosts.restart_daemons(loads[1])
+    assert owner_of(hosts, "data") is owner
     hosts.make_writer(owner)
     hosts.lose_member("data", loads[1])
     survivor = hosts.cut_writer(loads[1])

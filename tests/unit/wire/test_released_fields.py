@@ -12,12 +12,13 @@ import pytest
 from mdcluster.wire.codec import Codec
 from tests.fixtures.record_fields import ROOTS, by_name
 
-LEVEL = 5
-FIXTURE = Path(__file__).parents[2] / "fixtures/fc30869/fields.jsonl.xz"
+FOLDERS = {5: "fc30869", 6: "level-6"}
+pytestmark = pytest.mark.parametrize("level", FOLDERS)
 
 
-def recorded(name):
-    lines = map(json.loads, lzma.decompress(FIXTURE.read_bytes()).splitlines())
+def recorded(name, level):
+    fixture = Path(__file__).parents[2] / "fixtures" / FOLDERS[level] / "fields.jsonl.xz"
+    lines = map(json.loads, lzma.decompress(fixture.read_bytes()).splitlines())
     return [(bytes.fromhex(x["bytes"]), x["value"]) for x in lines if x["codec"] == name]
 
 
@@ -35,10 +36,10 @@ def assert_same(value, expected):
 
 
 @pytest.mark.parametrize("name", ROOTS)
-def test_recorded_bytes_give_the_recorded_values_and_back(name):
-    newest, released = Codec(ROOTS[name]), Codec(ROOTS[name], level=LEVEL)
-    assert recorded(name)
-    for data, expected in recorded(name):
+def test_recorded_bytes_give_the_recorded_values_and_back(name, level):
+    newest, released = Codec(ROOTS[name]), Codec(ROOTS[name], level=level)
+    assert recorded(name, level)
+    for data, expected in recorded(name, level):
         value = newest.decode(data)
         assert_same(value, expected)
         assert released.encode(value) == data
@@ -56,20 +57,20 @@ def fields_in_use(value):
                 yield from fields_in_use(item)
 
 
-def fields_of(hint):
+def fields_of(hint, level):
     for part in get_args(hint):
-        yield from fields_of(part)
-    if dataclasses.is_dataclass(hint) and getattr(hint, "SINCE", 0) <= LEVEL:
+        yield from fields_of(part, level)
+    if dataclasses.is_dataclass(hint) and getattr(hint, "SINCE", 0) <= level:
         yield hint, ""
         hints = get_type_hints(hint)
         for field in dataclasses.fields(hint):
-            if field.metadata.get("since", 0) <= LEVEL:
+            if field.metadata.get("since", 0) <= level:
                 yield hint, field.name
-                yield from fields_of(hints[field.name])
+                yield from fields_of(hints[field.name], level)
 
 
 @pytest.mark.parametrize("name", ROOTS)
-def test_the_fixture_uses_every_field_of_its_level(name):
+def test_the_fixture_uses_every_field_of_its_level(name, level):
     codec = Codec(ROOTS[name])
-    used = fields_in_use(tuple(codec.decode(data) for data, _ in recorded(name)))
-    assert set(used) == {field for root in ROOTS[name] for field in fields_of(root)}
+    used = fields_in_use(tuple(codec.decode(data) for data, _ in recorded(name, level)))
+    assert set(used) == {field for root in ROOTS[name] for field in fields_of(root, level)}

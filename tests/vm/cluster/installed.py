@@ -88,6 +88,15 @@ class Hosts(VmCluster):
             shell(guest, f"mdcadm --transfer {guest.name}")
         assert self.writer() == guest.name
 
+    def restart_daemons(self, *loads):
+        """One after the other, as in an upgrade. The loads go on, and nobody is fenced."""
+        for guest in self.lab.guests:
+            shell(guest, "systemctl restart mdclusterd")
+            self.until_all_vote()
+            for load in loads:
+                load.progress()
+        assert not self.fenced()
+
     def lose_member(self, array, *loads, disk="d2"):
         """The disk breaks under these loads, which must go on. It stays faulty."""
         for load in loads:

@@ -7,7 +7,7 @@ IQN = "iqn.2026-01.test.lab"
 CONFIG = "/sys/kernel/config/target"
 EXPORT = f"""
 modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod
-mount -t configfs none /sys/kernel/config
+mountpoint -q /sys/kernel/config || mount -t configfs none /sys/kernel/config
 group={CONFIG}/iscsi/{IQN}:disks/tpgt_1
 mkdir -p /etc/target/pr /var/target/pr $group/np/0.0.0.0:3260
 lun=0

@@ -2,10 +2,20 @@
 
 import time
 
+from tests.vm.cluster import iscsi
 from tests.vm.cluster.installed import Hosts, lab_with
 from tests.vm.cluster.recipes import LIMIT_S, shell
+from tests.vm.lab import Disk
 
-LAB = lab_with(48, count=4) | {"append": "systemd.journald.forward_to_console=1"}
+LAB = lab_with(48) | {"append": "systemd.journald.forward_to_console=1"}
+LAB["disks"] += (Disk("d3", 1024), Disk("d4", 1024))
+LUNS = tuple(f"d{n}" for n in range(1, 9))
+ISCSI_LAB = LAB | {
+    "nodes": 3,
+    "disks": (*(Disk(name, 48) for name in LUNS), Disk("quorum", 256)),
+    "attach": {"node1": ("quorum",), "node2": ("quorum",), "node3": LUNS},
+}
+GAVE_UP = "ending all programs"
 MEMBERS = ("d1", "d2")
 SHUTDOWN_S = 90
 WRITER = """#!/bin/sh -e
@@ -37,6 +47,25 @@ import pathlib
 numbers = [int(n) for n in open("/persist/acknowledged").read().replace("\\0", "").split()]
 wanted = lambda n: "".join(f"{n + i}\\n" for i in range(1000))
 assert numbers and all(pathlib.Path(f"/srv/data/{n}").read_text() == wanted(n) for n in numbers)
+"""
+
+
+SPIN = """
+import time
+end_s, used_s = time.monotonic() + 8, time.process_time()
+while time.monotonic() < end_s:
+    pass
+print((time.process_time() - used_s) / 8)
+"""
+LOG_IN_UNIT = """[Unit]
+Before=mdclusterd.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+Environment=LAB_GUEST={guest}
+ExecStart=sh -ec '. /etc/log-in' {words}
+[Install]
+WantedBy=mdclusterd.service
 """
 
 
@@ -93,26 +122,68 @@ class Tenant(Hosts):
         assert "reboot: Power down" in console
         return console
 
-    def restart_slowly(self):
+    def restart_slowly(self, role):
         """The new daemon starts 20 s late, which is beyond every usual limit."""
+        self.make_writer(self.host if role == "writer" else self.peer)
+        fences = self.fence_count()
         drop_in = "/run/systemd/system/mdclusterd.service.d"
         self.host.run(f"mkdir -p {drop_in}")
         self.host.write_text(f"{drop_in}/slow.conf", "[Service]\nExecStartPre=sleep 20\n")
         shell(self.host, "systemctl daemon-reload; systemctl restart mdclusterd")
         shell(self.host, f"rm {drop_in}/slow.conf; systemctl daemon-reload")
         self.until_all_vote()
+        self.verify()
+        assert self.fence_count() == fences
+
+    def fence_count(self):
+        return self.peer.run("journalctl -u mdclusterd -o cat").out.count('"node_fenced"')
+
+    def announce_and_stay_away(self):
+        shell(self.host, "systemctl kill --kill-whom=main --signal=INT mdclusterd")
+        self.until(lambda: self.daemon_property("MainPID") == "0", "the daemon has stopped")
+
+    def until_fenced(self):
+        return self.until(lambda: self.detail().running == ("node1",), "node2 is fenced", LIMIT_S)
+
+    def cpu_share(self, when):
+        """The part of the host's only CPU that an ordinary program gets."""
+        share = float(self.host.run(["python", "-I", "-S", "-c", SPIN], timeout_s=LIMIT_S).out)
+        print(f"{when}: an ordinary program gets {share:.0%}")
+        return share
 
     def daemon_property(self, name):
         return self.host.run(f"systemctl show --value -p {name} mdclusterd").out.strip()
 
 
-def tenants(lab, request, **options):
+class IscsiTenant(Tenant):
+    """The hosts fence by reservations, on the LUNs of a third guest."""
+
+    def __init__(self, lab):
+        super().__init__(lab.without("node3"))
+        self.target = lab["node3"]
+
+    def _fencing(self):
+        return '[fence]\nreservations = ["/dev/mapper/d?"]\n'
+
+    def install(self):
+        self.target.run(["sh", "-ec", iscsi.EXPORT, "node1 node2", *LUNS], timeout_s=LIMIT_S)
+        for guest in self.lab.guests:
+            unit = LOG_IN_UNIT.format(
+                guest=guest.name, words=" ".join([self.target.address, *LUNS])
+            )
+            guest.write_text("/etc/log-in", iscsi.LOG_IN)
+            guest.write_text("/etc/systemd/system/log-in.service", unit)
+        self.each("systemctl enable --now log-in")
+        super().install()
+
+
+def tenants(lab, request, kind=Tenant, **options):
     """The fixture's body. A test that has passed leaves its cluster to the next."""
     tenant = getattr(lab, "tenant", None)
     if tenant is None:
         if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
             lab.reset()
-        tenant = Tenant(lab, **options)
+        tenant = kind(lab, **options)
         tenant.install()
     lab.tenant, failures = None, request.session.testsfailed
     yield tenant

@@ -1,0 +1,41 @@
+"""Restarts, shutdowns and the CPU share of a host that is fenced by reservations."""
+
+import pytest
+
+from tests.vm.cluster import tenant
+from tests.vm.cluster.recipes import shell
+
+LAB = tenant.ISCSI_LAB
+pytestmark = pytest.mark.kernel("6.12")
+
+
+@pytest.fixture
+def cluster(lab, request):
+    yield from tenant.tenants(lab, request, tenant.IscsiTenant)
+
+
+@pytest.mark.parametrize("role", ["writer", "follower"])
+def test_a_slow_restart_gets_nobody_preempted(cluster, role):
+    cluster.restart_slowly(role)
+
+
+def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster):
+    cluster.make_writer(cluster.peer)
+    cluster.announce_and_stay_away()
+    assert cluster.until_fenced() > 30
+    shell(cluster.host, "systemctl start mdclusterd")
+    cluster.until_writes_wait()
+    assert tenant.GAVE_UP in cluster.power_off()
+    cluster.switch_on()
+    cluster.verify()
+
+
+def test_the_writer_of_eight_idle_luns_leaves_most_of_the_cpu(cluster):
+    for first, second in zip(tenant.LUNS[2::2], tenant.LUNS[3::2], strict=True):
+        cluster.create(f"on-{first}", first, second, options="--assume-clean")
+    cluster.make_writer(cluster.host)
+    shell(cluster.host, "systemctl stop write-files")
+    share = cluster.cpu_share("with reservations")
+    shell(cluster.host, "systemctl start write-files")
+    cluster.verify()
+    assert share >= 0.7
