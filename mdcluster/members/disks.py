@@ -29,8 +29,7 @@ def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]
         lines = (proc / "partitions").read_text().splitlines()
     except OSError:
         return
-    arrays = (x for x in sys.glob("block/md*") if attribute(x, "md/metadata_version") == _OURS)
-    volumes = {name for array in arrays for name in stacked_on(array)}
+    volumes = _on_our_arrays(proc, sys)
     for words in map(str.split, lines):
         if len(words) != 4 or not words[0].isdecimal() or words[3].startswith(_NO_MEMBERS):
             continue
@@ -41,6 +40,33 @@ def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]
             yield str(dev / "mapper" / mapped.read_text().strip())
         except OSError:
             yield str(dev / words[3].replace("!", "/"))
+
+
+def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
+    """The names of the cluster arrays, and of all block devices whose data lies on them."""
+    found: set[str] = set()
+    new = [x for x in sys.glob("block/md*") if attribute(x, "md/metadata_version") == _OURS]
+    loops = _below_loops(proc, sys) if new else {}
+    while new:
+        found |= {name for device in new for name in (device.name, *stacked_on(device))}
+        new = [loop for loop, below in loops.items() if below in found and loop.name not in found]
+    return found
+
+
+def _below_loops(proc: Path, sys: Path) -> dict[Path, str]:
+    """The block device that holds each loop device's file. A stat of the file could hang."""
+    sources = {}
+    for line in attribute(proc, "self/mounts").splitlines():
+        source, place = (word.replace("\\040", " ") for word in line.split(" ")[:2])
+        sources[Path(place)] = source
+    below = {}
+    for loop in sys.glob("block/loop*"):
+        file = attribute(loop, "loop/backing_file")
+        source = next((sources[place] for place in Path(file).parents if place in sources), "")
+        for device in (source, file):
+            if device.startswith("/dev/"):
+                below[loop] = os.path.basename(os.path.realpath(device))
+    return below
 
 
 def is_covered(number: int, sys: Path = SYS, udev: Path = UDEV) -> bool:

@@ -44,3 +44,13 @@ def test_a_scan_leaves_out_the_volumes_on_a_cluster_array(tmp_path):
     (block / "md_a/md_a1/partition").write_text("1")
     (tmp_path / "partitions").write_text("".join(f"254 {n} 8 dm-{n}\n" for n in (1, 2, 3)))
     assert [*listed(tmp_path, tmp_path, tmp_path)] == [str(tmp_path / "dm-3")]
+
+    (tmp_path / "self").mkdir()
+    mounts = "/dev/sda1 /", "/dev/dm-2 /srv/my\\040data", "/dev/loop0 /mnt", "tmpfs /mnt/tmp"
+    (tmp_path / "self/mounts").write_text("".join(f"{line} ext4 rw 0 0\n" for line in mounts))
+    files = "/srv/my data/a (deleted)", "/mnt/b", "/dev/md_a", "/mnt/tmp/c", "/srv/d"
+    for n, file in enumerate(files):
+        (block / f"loop{n}/loop").mkdir(parents=True)
+        (block / f"loop{n}/loop/backing_file").write_text(file)
+    (tmp_path / "partitions").write_text("".join(f"7 {n} 8 loop{n}\n" for n in range(5)))
+    assert [*listed(tmp_path, tmp_path, tmp_path)] == [str(tmp_path / f"loop{n}") for n in (3, 4)]
