@@ -54,6 +54,7 @@ from mdcluster.core.node import Node
 from mdcluster.core.timing import digest, withhold_after
 from mdcluster.core.view import NodeView
 from mdcluster.core.waits import Cause
+from mdcluster.daemon._cpu_demand import watch_cpu_demand
 from mdcluster.daemon.bundle import Bundle
 from mdcluster.daemon.checkup import Configuration, Examiner
 from mdcluster.daemon.departures import record_departures
@@ -144,6 +145,7 @@ class Service:
         self._peers: Peers | None = None
         self._reserving: Reserving | None = None
         self._restarts = False
+        self._cpu_is_scarce = False
         self._hung_up = False  # by a signal that came during the start
         self._reloads: set[asyncio.Task[None]] = set()
         self._quiet = True  # nothing this process sent to a device is under way
@@ -228,7 +230,7 @@ class Service:
         self._revocations.revoke(revoked_in(new) | rekeyed(place.cluster_file, new))
         self._runtime.feed(LinesChanged(_core_lines(new), new.digest()))
         self._witnesses.configure(settings.quorum)
-        self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
+        self._tell_limits()
         if settings.timing.watchdog_ms == self._settings.timing.watchdog_ms:
             self._runtime.feed(TimingChanged(settings.timing))
         log.info("reloaded %s: %d nodes", place.clusterips, len(new.nodes))
@@ -339,6 +341,7 @@ class Service:
         start = store.memory.start.starts
         observe.tell("daemon_started", {"start": start, "version": VERSION})
         runtime.start()
+        self._watch_cpu_demand(owned, driver)
         self._revocations.revoke(revoked_in(self._place.cluster_file))
         for text in self._revocations.warnings():
             log.warning("%s", text)
@@ -630,12 +633,26 @@ class Service:
         return [f"reservations cannot fence: {why}" for why in sorted(problems)]
 
     def _set_speed(self, speed_kib: int | None) -> None:
-        assert self._runtime is not None
         resync = self._loaded.resync
         if speed_kib is not None:
             resync = dataclasses.replace(resync, speed_max_kib=speed_kib)
         self._settings = dataclasses.replace(self._settings, resync=resync)
-        self._runtime.feed(LimitsChanged(_sync_limits(self._settings)))
+        self._tell_limits()
+
+    def _watch_cpu_demand(self, owned: AsyncExitStack, driver: MdDriver) -> None:
+        def on_change(is_scarce: bool) -> None:
+            self._cpu_is_scarce = is_scarce
+            self._tell_limits()
+
+        if driver.outlives_daemon:
+            owned.callback(asyncio.create_task(watch_cpu_demand(on_change)).cancel)
+
+    def _tell_limits(self) -> None:
+        assert self._runtime is not None
+        limits = dataclasses.replace(
+            _sync_limits(self._settings), cpu_is_scarce=self._cpu_is_scarce
+        )
+        self._runtime.feed(LimitsChanged(limits))
 
     def _with_mesh(self, status: ClusterStatus) -> ClusterStatus:
         assert self._peers is not None

@@ -17,7 +17,11 @@ def sysfs_dir(path: str) -> Path | None:
         return None
     if not stat.S_ISBLK(status.st_mode):
         return None
-    return (SYS / f"dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}").resolve()
+    link = f"{SYS}/dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
+    try:  # one readlink costs a tenth of `resolve`, and polls call this for every member
+        return Path(os.path.normpath(os.path.join(link, "..", os.readlink(link))))
+    except OSError:
+        return Path(link)
 
 
 def attribute(device: Path, name: str) -> str:

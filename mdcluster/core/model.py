@@ -155,6 +155,7 @@ class SyncLimits:
     window_start_sectors: int = 8 * 2048
     speed_max_kib: int = 0
     repair_after_crash: bool = True
+    cpu_is_scarce: bool = False  # other programs are waiting for this host's CPUs
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
@@ -16,6 +17,9 @@ log = logging.getLogger(__name__)
 POLL_S = 1.0
 PACE_S = 0.05
 """For each member, so that many members are checked less often."""
+_CPU_SHARE = 0.08
+"""The checks run at real-time priority, so a slow host makes them less often."""
+_POLL_MAX_S = 10.0
 
 
 class Reserving:
@@ -63,10 +67,13 @@ class Reserving:
             mine, reserved = set(in_use()), set(wanted())
             devices = sorted(mine | reserved)
             self.problems = {d: why for d, why in self.problems.items() if d in devices}
+            began_s, cpu_s = time.monotonic(), time.process_time()
             await asyncio.gather(
-                asyncio.sleep(max(POLL_S, PACE_S * len(devices))),
                 *(self._keep(d, d in mine, users(d) if d in reserved else None) for d in devices),
             )
+            affordable_s = min((time.process_time() - cpu_s) / _CPU_SHARE, _POLL_MAX_S)
+            period_s = max(POLL_S, PACE_S * len(devices), affordable_s)
+            await asyncio.sleep(began_s + period_s - time.monotonic())
 
     async def _keep(self, device: DeviceId, mine: bool, users: Collection[NodeId] | None) -> None:
         path = self._registry.path_of(device)

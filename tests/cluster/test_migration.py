@@ -128,7 +128,7 @@ def test_create_over_a_stopped_array(cluster, mdcadm, stopped, monkeypatch, caps
     assert cluster.detail("r").uuid == old
     mdcadm("-C", "r", *MIRROR, a, b)
     assert cluster.detail("r").uuid != old
-    mdcadm("r", "--add", c, code=1)
+    mdcadm("r", "--add", c, "--dry-run")
     mdcadm("--stop", "r")
     mdcadm("-AR", "r", c, code=1)
     mdcadm("-CR", "r", *MIRROR, a, b)

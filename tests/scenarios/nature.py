@@ -299,6 +299,10 @@ class Nature:
         """no-repair a: this running daemon has repair_after_crash switched off."""
         self._live(name).event(LimitsChanged(m.SyncLimits(repair_after_crash=False)))
 
+    def do_cpu(self, name, demand):
+        """cpu a scarce|plenty: whether other programs are waiting for this host's CPUs."""
+        self._live(name).event(LimitsChanged(m.SyncLimits(cpu_is_scarce=demand == "scarce")))
+
     def do_window_max(self, name: str, mib: str) -> None:
         """window-max a 8: window_max_kib of this running daemon, in MiB."""
         self._live(name).event(LimitsChanged(m.SyncLimits(window_max_sectors=int(mib) * 2048)))

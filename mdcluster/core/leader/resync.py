@@ -37,6 +37,7 @@ it: one that was cut short may go unanswered, none is answered later.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from enum import Enum, auto
 
 from mdcluster.core.effects import LimitSync, MergeBits, SetBits, StartSync, StopSync, ZeroSlot
@@ -142,7 +143,7 @@ class Pass:
         self._dense = False  # the last step ended in a dirty range
         self._clean_to = 0  # nothing is dirty between complete and here
         self._due_ms = 0  # no new window before
-        self._pace = Pace(env, limits, background=sync.background)
+        self._pace = Pace(env, limits, background=sync.background, optional=self.kind in LOOKING)
         self._activity = Activity()
         self._started = False
         self._stopping = 0  # StopSync effects not yet answered
@@ -156,7 +157,9 @@ class Pass:
 
     def limit(self, limits: SyncLimits) -> None:
         """Another speed, other windows: a pause for the speed of before is over."""
-        self._pace.limits = limits
+        before, self._pace.limits = self._pace.limits, limits
+        if limits == replace(before, cpu_is_scarce=limits.cpu_is_scarce):
+            return  # the demand for CPU time changes too often to cut a speed limit's pause short
         if self._phase is Phase.RUNNING and self._env.now_ms < self._due_ms:
             self._due_ms = self._env.now_ms
             self._env.timers.set(self._key("go"), self._due_ms)
@@ -252,7 +255,9 @@ class Pass:
             self._env.notify("waiting", array=self._state.name, why=wait.text)
 
     def _why_paused(self) -> str:
-        return "nodes did not suspend writes in time" if self._hold_tries else "speed limit"
+        if self._hold_tries:
+            return "nodes did not suspend writes in time"
+        return "other programs need the CPU" if self._pace.yields_cpu else "speed limit"
 
     # --- the life of a pass ------------------------------------------------------------------
 

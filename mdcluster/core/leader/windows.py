@@ -86,11 +86,15 @@ class Pace:
     While no node writes (`idle`), windows are much larger, so that this cost no longer matters.
 
     A `background` pass leaves the disks to applications most of the time, and half of it even while
-    no node writes: reads are not counted.
+    no node writes: reads are not counted. An `optional` pass restores no redundancy, so it pauses
+    in the same way while the writer's CPU time is scarce.
     """
 
-    def __init__(self, env: Env, limits: SyncLimits, *, background: bool = False) -> None:
+    def __init__(
+        self, env: Env, limits: SyncLimits, *, background: bool = False, optional: bool = False
+    ) -> None:
         self._env, self.limits, self.background = env, limits, background
+        self._optional = optional
         self.size_sectors = limits.window_start_sectors
         self.idle = False
         self._idle_sectors = 0
@@ -103,9 +107,13 @@ class Pace:
         self._fixed_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
 
     @property
+    def yields_cpu(self) -> bool:
+        return self._optional and self.limits.cpu_is_scarce
+
+    @property
     def ahead(self) -> bool:
         """Whether the next window is announced while one is copied: at full speed only."""
-        return not (self.limits.speed_max_kib or self.background)
+        return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
     def unhindered(self) -> bool:
@@ -164,9 +172,10 @@ class Pace:
             )
         self._trials = {end for end in self._trials if end > hi}
         due_ms = since_ms + pace_ms(sectors, self.limits.speed_max_kib)
-        if not self.background:
+        if not (self.background or self.yields_cpu):
             return due_ms
-        pause_ms = min(took_ms * (1 if self.idle else BUSY_PAUSE_FACTOR), PAUSE_MAX_MS)
+        is_busy = self.yields_cpu or not self.idle
+        pause_ms = min(took_ms * (BUSY_PAUSE_FACTOR if is_busy else 1), PAUSE_MAX_MS)
         return max(due_ms, now_ms + pause_ms)
 
     def _idle_window_ms(self) -> int:

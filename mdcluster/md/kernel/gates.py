@@ -35,6 +35,9 @@ log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.25
 """Between two probes, and two retries."""
+_DARK_TICK_S: Final = 1.0
+"""The same once no disk has answered for `_DARK_AFTER_S`: failing reads cost much CPU time."""
+_DARK_AFTER_S: Final = 2.0
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
 
@@ -116,6 +119,7 @@ class Gate:
         self._moving = threading.Lock()
         self._wake = threading.Event()
         self._tended = False
+        self._is_dark = False
         self._ended = False
 
     @property
@@ -287,12 +291,16 @@ class Gate:
                 if self._ended or (self.phase is phase and not problem and self._is_at_rest()):
                     self._tended = False
                     return
-            self._wake.wait(TICK_S)
+            answered = any(probe.seen.lasted(0) for probe in (self._own, *mirrors.values()))
+            is_long = self.phase is Phase.OUTAGE and self.phase_age_s >= _DARK_AFTER_S
+            self._is_dark = is_long and not answered
+            self._wake.wait(_DARK_TICK_S if self._is_dark else TICK_S)
 
     def _probed(self) -> None:
-        """Retries keep their pace, but errors that are to pass do so at once."""
+        """Retries keep their pace. The end of a long outage, and errors that are to pass, do not
+        wait for the next tick."""
         passes = _now_ms() < self.failure.passing_until_ms and self.is_last()
-        if passes and self._own.seen.lasted(0) and not self.failure.paused:
+        if (passes or self._is_dark) and self._own.seen.lasted(0) and not self.failure.paused:
             self._wake.set()
 
     def _is_at_rest(self) -> bool:

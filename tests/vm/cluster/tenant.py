@@ -52,9 +52,10 @@ assert numbers and all(pathlib.Path(f"/srv/data/{n}").read_text() == wanted(n) f
 
 SPIN = """
 import time
-end_s, used_s = time.monotonic() + 8, time.process_time()
-while time.monotonic() < end_s:
-    pass
+for span_s in (4, 8):  # the daemon has the first span to notice the demand
+    end_s, used_s = time.monotonic() + span_s, time.process_time()
+    while time.monotonic() < end_s:
+        pass
 print((time.process_time() - used_s) / 8)
 """
 LOG_IN_UNIT = """[Unit]

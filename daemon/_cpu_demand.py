@@ -1,0 +1,44 @@
+"""Notices when other programs are waiting for the CPUs of a small host."""
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+SMALL_HOST_CPUS: Final = 3
+"""The daemon and md's sync use about one CPU, which leaves enough on a larger host."""
+SAMPLE_S: Final = 1.0
+NEGLIGIBLE: Final = 0.1
+
+
+class CpuTicks(NamedTuple):
+    """Of all CPUs since the boot. others: the user time of all programs but the daemon."""
+
+    total: float
+    idle: float
+    others: float
+
+    def was_scarce_since(self, before: "CpuTicks") -> bool:
+        least = NEGLIGIBLE * (self.total - before.total)
+        return self.idle - before.idle < least < self.others - before.others
+
+
+def read_ticks() -> CpuTicks:
+    with open("/proc/stat", "rb", buffering=0) as file:
+        ticks = [int(word) for word in file.read(256).split()[1:9]]
+    user, nice, _, idle, iowait = ticks[:5]
+    own = os.times().user * os.sysconf("SC_CLK_TCK")
+    return CpuTicks(sum(ticks), idle + iowait, user + nice - own)
+
+
+async def watch_cpu_demand(on_change: Callable[[bool], None]) -> None:
+    """Reports whether CPU time is scarce, until it is cancelled. Returns on a large host."""
+    if (os.cpu_count() or 1) > SMALL_HOST_CPUS:
+        return
+    before, was_scarce = read_ticks(), False
+    while True:
+        await asyncio.sleep(SAMPLE_S)
+        now = read_ticks()
+        if now.was_scarce_since(before) != was_scarce:
+            on_change(was_scarce := not was_scarce)
+        before = now

@@ -1,0 +1,18 @@
+"""CPU time is scarce only while none is idle, and programs other than the daemon use some."""
+
+import pytest
+
+from mdcluster.daemon._cpu_demand import CpuTicks, read_ticks
+
+
+@pytest.mark.parametrize(
+    ("idle", "others", "is_scarce"), [(0, 28, True), (0, 90, True), (0, 3, False), (40, 50, False)]
+)
+def test_scarcity(idle, others, is_scarce):
+    before = CpuTicks(1000, 500, 300)
+    assert CpuTicks(1100, 500 + idle, 300 + others).was_scarce_since(before) == is_scarce
+
+
+def test_this_hosts_ticks_add_up():
+    ticks = read_ticks()
+    assert 0 < ticks.idle + ticks.others <= ticks.total
