@@ -3,7 +3,7 @@
 from mdcluster.core.env import Env
 
 IDLE_CHECKPOINT_INTERVALS = 5
-"""Between checkpoints while windows are large: otherwise each window would pay for a commit."""
+"""Between checkpoints while windows are large or far apart, so that not each pays for a commit."""
 
 CHECKPOINT_PATIENCE = 10
 """For how many intervals a checkpoint may be on its way before another one is proposed."""

@@ -603,7 +603,8 @@ class Pass:
             self._complete = clean_to
 
     def _checkpoint(self) -> None:
-        due = self._checkpoints.is_due(self._complete, large_windows=self._pace.unhindered)
+        are_rare = self._pace.unhindered or self._pace.yields_cpu
+        due = self._checkpoints.is_due(self._complete, large_windows=are_rare)
         if due and self._complete < self._end and not self._span:
             self._checkpoints.proposed(self._complete)
             self._propose(self.checkpoint())
