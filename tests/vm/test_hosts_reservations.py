@@ -23,7 +23,7 @@ def test_a_host_that_dies_in_its_restart_is_preempted_and_can_shut_down(cluster)
     cluster.make_writer(cluster.peer)
     cluster.announce_and_stay_away()
     assert cluster.until_fenced() > 30
-    shell(cluster.host, "systemctl start mdclusterd")
+    shell(cluster.host, "systemctl start --no-block mdclusterd")
     cluster.until_writes_wait()
     assert tenant.GAVE_UP in cluster.power_off()
     cluster.switch_on()
