@@ -1,8 +1,8 @@
-"""What ``mdcadm`` changes: each command as requests to the local daemon, and mdadm's messages.
+"""The `mdcadm` commands that change the cluster, sent as requests to the local daemon.
 
-Every change carries a proposal id made here, so that a repeated request is executed once.
-Source of the messages: mdadm 4.2, Create.c, Assemble.c, Manage.c.
-Imports take most of the time of --fail, so what it does not need is imported late.
+Every request carries a proposal ID, so the cluster executes a repeated request only once.
+The messages follow mdadm 4.2 (Create.c, Assemble.c, Manage.c). Imports dominate the run time
+of `--fail`, so modules that `--fail` does not need are imported inside functions.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ _NODE_VERBS: Final = {
 
 
 class Changer:
-    """Carries out the changes of one command line and collects what came of them."""
+    """Executes the changes of one command line and collects their results for `--json`."""
 
     def __init__(self, command: Command, client: Client, output: Output) -> None:
         self._command = command
@@ -102,7 +102,7 @@ class Changer:
         self.results: list[dict[str, object]] = []
 
     def run(self) -> int:
-        """The exit code; a refusal ends it, and what was done before stays done."""
+        """Run the command and return the exit code. A refusal does not undo earlier changes."""
         try:
             return _MODES[self._command.mode](self)
         except RefusedError as error:
@@ -111,8 +111,6 @@ class Changer:
         finally:
             if self._command.has("json"):
                 self._output.print_json({"results": self.results})
-
-    # --- modes -----------------------------------------------------------------------
 
     def create(self) -> int:
         self._check_home_cluster()
@@ -129,7 +127,7 @@ class Changer:
         return 0
 
     def _goes_on(self, refusal: Reason) -> bool:
-        """Whether somebody says that the devices are the right ones all the same (Create.c)."""
+        """Ask the user to confirm a refused `--create`, as mdadm does. Raise if they decline."""
         if refusal.code != Code.NEEDS_CONFIRMATION:
             return False
         answer = self._output.ask(refusal.cause, "Continue creating array? ")
@@ -171,7 +169,7 @@ class Changer:
         return 0
 
     def grow(self) -> int:
-        """mdadm's words (Grow.c); a size is told as the array has it in the end."""
+        """Run `--grow` and report the resulting size or device count in mdadm's words (Grow.c)."""
         self._check_level()
         if self._command.has("bitmap") or self._command.has("bitmap-chunk"):
             self._set_bitmap(self._command.given)
@@ -216,7 +214,7 @@ class Changer:
         return code
 
     def _misc_steps(self) -> Iterator[Step]:
-        """Those of the command; one that names no array (--scan) is one for each."""
+        """Yield the command's steps, expanding a `--scan` step into one step per array."""
         for step in self._command.steps:
             if step.device or step.action not in ("stop", *_STILL):
                 yield step
@@ -226,7 +224,7 @@ class Changer:
                     yield step._replace(device=array.name)
 
     def _not_done(self, step: Step, error: RefusedError) -> int:
-        """mdadm's words and exit code for a device that it could not take (Kill.c)."""
+        """Report a refused step and return the exit code that mdadm would use (Kill.c)."""
         if step.action == "zero-superblock":
             text = prefixed(f"Couldn't open {step.device} for write - not zeroing", error.refusal)
             self._refused(RefusedError(error.verb, text), device=step.device)
@@ -261,7 +259,7 @@ class Changer:
             args = NodeArgs(proposal(), step.device)
             self._change(verb, args, text.format(node=step.device), node=step.device)
 
-    # --- single changes --------------------------------------------------------------
+    # --- individual changes ----------------------------------------------------------
 
     def _start(self, array: str, devices: tuple[str, ...], run: bool = False) -> None:
         from mdcluster.tools.assembly import scope_of  # noqa: PLC0415
@@ -282,7 +280,7 @@ class Changer:
         self._done(Verb.ASSEMBLE, reply, self._started(array, reply), array=array)
 
     def _tell_where_absent(self, started: Started, result: dict[str, object]) -> None:
-        """An array starts on the nodes that answer and find its members. The others join later."""
+        """Report the nodes that have not started the array yet and will join later."""
         if started.pending:
             result["pending"], nodes = started.pending, ", ".join(started.pending)
             self._output.say(f"{device_of(started.name)} is not running on {nodes} yet; see --why")
@@ -305,7 +303,7 @@ class Changer:
         self._change(Verb.CONTINUE_WITHOUT, args, text, node=node)
 
     def _fence_ack(self, node: str) -> None:
-        """The daemon says whether there was anything to fence."""
+        """Declare `node` fenced. On a terminal, the abbreviation `--fence` asks to confirm."""
         if self._command.may_mean_fence and not self._dry_run and os.isatty(0):
             cause = (
                 f"--fence is short for --fence-ack, which does not stop {node} but declares it "
@@ -321,12 +319,12 @@ class Changer:
         self._done(Verb.FENCE_ACK, reply, text, node=node)
 
     def _fence_drill(self, node: str) -> None:
-        """It is not sent again after a lost connection, which could fence the node twice."""
+        """Fence `node` as a test. The request is never resent, which could fence it twice."""
         status, args = self._status(), NodeArgs(proposal(), node)
         if status.writer == node and not self._dry_run:
             self._client.call(Verb.FENCE_DRILL, args, dry_run=True)
             self._send(Verb.TRANSFER, NodeArgs(proposal(), status.node))
-            # The witness counts again only when it has acknowledged the new writer.
+            # The witness's votes count again only after it has acknowledged the new writer.
             deadline_s = time.monotonic() + _WITNESS_WAIT_S
             while self._status().quorum.alive < status.quorum.alive:
                 if time.monotonic() > deadline_s:
@@ -384,7 +382,7 @@ class Changer:
         return 0
 
     def _resolve_fork(self, array: str) -> int:
-        """The daemon names the loss in its refusal of an unforced request."""
+        """Send the request without `force` first: the refusal says which data would be lost."""
         keep, loss = self._command.given["keep"], ""
         args = ResolveForkArgs(proposal(), array, values.absolute(keep))
         try:
@@ -421,20 +419,19 @@ class Changer:
         args = StopArgs(proposal(), array)
         try:
             self._change(Verb.FORGET, args, text, array=array)
-        except RefusedError as error:  # older daemons reject `force`, so it is sent on demand
+        except RefusedError as error:  # Older daemons reject `force`, so send it only if needed.
             if error.code != Code.NEEDS_FORCE or not self._command.has("force"):
                 raise
             forced = args._replace(proposal=proposal(), force=True)
             self._change(Verb.FORGET, forced, text, array=array)
 
     def _erase(self, step: Step) -> None:
-        """mdadm says nothing where it is done (Kill.c)."""
         args = EraseArgs(proposal(), step.place, self._command.has("force"))
         text = f"erased the superblock on {step.device}"
         self._change(Verb.ERASE, args, text, device=step.device)
 
     def _members(self, array: str) -> None:
-        """All that is asked for of members, or nothing; each is told as soon as it is done."""
+        """Send all member changes as one all-or-nothing request. Report each as it completes."""
         told: list[MemberStep] = []
 
         def tell(reply: Reply) -> None:
@@ -469,7 +466,7 @@ class Changer:
             tell(reply)
 
     def _confirms_adding(self, args: ManageArgs, refusal: Reason) -> bool:
-        """Only on a terminal: a script's input is not meant for mdcadm."""
+        """Ask whether to overwrite the new devices. Never ask if stdin is not a terminal."""
         only_adds = all(step.verb in (Verb.ADD, Verb.ATTACH) for step in args.steps)
         may_ask = os.isatty(0) and not (self._dry_run or self._command.has("json"))
         if refusal.code != Code.NEEDS_CONFIRMATION or not (only_adds and may_ask):
@@ -483,12 +480,12 @@ class Changer:
         return f"{text} by {self._word(step.by)}" if step.by else text
 
     def _word(self, place: str) -> str:
-        """The device as it was named on the command line."""
+        """Return the device as the user typed it on the command line."""
         words = {step.place: step.device for step in self._command.steps}
         return words.get(place, place)
 
     def _set_bitmap(self, given: dict[str, str]) -> None:
-        """As in mdadm, asking for the present state is an error."""
+        """Run `--grow --bitmap`. As in mdadm, requesting the current setting is an error."""
         array = self._detail(self._command.array)
         device = device_of(array.name)
         kind = values.bitmap(given["bitmap"]) if "bitmap" in given else None
@@ -521,13 +518,13 @@ class Changer:
         self._done(verb, reply, text, array=array)
 
     def _still(self, word: str, array: str) -> None:
-        """mdadm says nothing where it is done (Manage_ro)."""
+        """Run `--readonly`, `--readwrite`, `--pause` or `--resume`, as named by `word`."""
         args = StillArgs(proposal(), array)
         text = _STILL[word].format(array=device_of(array))
         self._change(Verb(word), args, text, array=array)
 
     def _action(self, array: str) -> None:
-        """mdadm says nothing where it is done (Manage.c); what was asked for is said here."""
+        """Run `--action`. Unlike mdadm, print a confirmation."""
         word = values.action(self._command.given["action"])
         args = ActionArgs(proposal(), array, ActionWord(word))
         action = f"{'cancel the check or repair of' if word == 'idle' else word} {device_of(array)}"
@@ -540,9 +537,9 @@ class Changer:
         return self._client.call(verb, args, self._waiting, dry_run=self._dry_run)
 
     def _done(self, verb: Verb, reply: Reply, text: str, *actions: str, **what: str) -> None:
-        """mdadm's message, and what the daemon adds to it; of a dry run the plan.
+        """Record a successful change and print `text`, or print the plan in a dry run.
 
-        actions: what a dry run would do, if the verb and `what` do not say it.
+        `actions` replaces the dry run's default description, which is built from `verb` and `what`.
         """
         result: dict[str, object] = {
             "action": verb,
@@ -587,7 +584,7 @@ class Changer:
         self._output.error(str(error))
 
     def _waiting(self, reply: Reply) -> None:
-        """Say what it waits for, once for each reason."""
+        """Print why the request is waiting, unless the same reason was just printed."""
         if reply.text and reply.text != self._said:
             self._said = reply.text
             self._output.say(f"waiting: {reply.text}")
@@ -607,7 +604,7 @@ class Changer:
                 raise values.UsageError(text, 1)
 
     def _check_device(self) -> None:
-        """Where --name chooses the array its device is the one that it has in the cluster."""
+        """Raise UsageError if `--name` and the md device refer to different arrays."""
         wanted, device = self._command.given.get("name"), self._command.array
         if wanted in (None, device):
             return
@@ -622,8 +619,6 @@ class Changer:
         from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
 
         return self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
-
-    # --- which arrays ----------------------------------------------------------------
 
     def _detail(self, array: str) -> ArrayDetail:
         from mdcluster.control.arrays import ArrayDetail  # noqa: PLC0415
@@ -662,16 +657,16 @@ def _started_of(reply: Reply, verb: Verb) -> Started:
 
 
 def proposal() -> str:
-    """A fresh id: the same change asked for again under it is not made again.
+    """Return a new proposal ID. The cluster executes requests with the same ID only once.
 
-    It begins with who asks, for --history: ``root@host/UUID``.
+    The format is `user@host/UUID`, so that `--history` can show who requested the change.
     """
     user = user_name(own_credentials().login_uid)
     return f"{user}@{safe_name(os.uname().nodename)}/{values.uuid(os.urandom(16).hex())}"
 
 
 def create_args(command: Command) -> CreateArgs:
-    """The request for a checked --create."""
+    """Build the request for a validated `--create` command."""
     given = command.given
     level = values.level(given["level"])
     layout = values.raid10_layout(given["layout"]) if "layout" in given else None
@@ -704,7 +699,7 @@ def create_args(command: Command) -> CreateArgs:
 
 
 def manage_args(command: Command) -> ManageArgs:
-    """The request for all that a checked --manage asks for of members."""
+    """Build one request for all member changes of a validated `--manage` command."""
     spares = [step.place for step in command.steps if step.action == "with"]
     steps = []
     for step in command.steps:
@@ -723,7 +718,7 @@ def manage_args(command: Command) -> ManageArgs:
 
 
 def grow_args(command: Command) -> GrowArgs:
-    """The request for a checked --grow."""
+    """Build the request for a validated `--grow` command."""
     given = command.given
     size = values.device_sectors(given["size"]) if "size" in given else None
     disks = values.count(given["raid-devices"], "raid devices", 1) if "size" not in given else None
@@ -739,7 +734,7 @@ def grow_args(command: Command) -> GrowArgs:
 
 
 def started_text(array: str, reply: Reply) -> str:
-    """``/dev/md/x has been started with 1 drive (out of 2) and 1 spare.`` (Assemble.c)."""
+    """Format mdadm's message "/dev/md/x has been started with 2 drives." (Assemble.c)."""
     if reply.data is None:
         return f"{device_of(array)} has been started."
     started = _started_of(reply, Verb.ASSEMBLE)

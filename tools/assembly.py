@@ -1,4 +1,9 @@
-"""Which arrays and members ``--assemble`` means, by its command line and mdadm.conf."""
+"""Selection of arrays and members for `--assemble`, from the command line and mdadm.conf.
+
+As in mdadm, a file given with `--config` restricts the selection. The exception is an array that
+the command line names and the file omits. The default mdadm.conf is not binding: it need not list
+the cluster's arrays, and its DEVICE lines may deliberately hide their members from mdadm.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +25,6 @@ from mdcluster.tools.output import Output, device_of
 
 
 class Assembly:
-    """A file given with --config is binding, as in mdadm, except for an array that is named on the
-    command line and has no line there. The default mdadm.conf need not list the cluster's arrays,
-    and its DEVICE lines may hide their members from mdadm on purpose."""
-
     def __init__(self, command: Command, client: Client, output: Output) -> None:
         self._command = command
         self._client = client
@@ -44,7 +45,7 @@ class Assembly:
         return mdadmconf.read_arrays(self._config)
 
     def names(self) -> list[str]:
-        """The arrays named; for a bare --scan, the stopped ones."""
+        """Return the arrays to start. A bare `--scan` selects all stopped, non-exclusive arrays."""
         command, given = self._command, self._command.given
         if not command.has("scan"):
             return [command.array]
@@ -65,7 +66,7 @@ class Assembly:
         return [a.name for a in found if not a.active or (local and a.stopped_here)]
 
     def resolve(self, name: str) -> tuple[str, tuple[str, ...]]:
-        """The array's name in the cluster, and the only members it may use (empty: any)."""
+        """Return the array's name in the cluster and the allowed member paths (empty means any)."""
         command = self._command
         if command.array and command.steps:
             return name, command.places

@@ -1,4 +1,4 @@
-"""``mdcadm --cluster`` and ``--why`` for people: who is writer, who is alive, what waits."""
+"""Text output of `mdcadm --cluster` and `mdcadm --why`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ COLOUR: Final = {"alive": "green", "suspect": "yellow", "silent": "red", "fenced
 
 
 def cluster_text(status: ClusterStatus, output: Output) -> str:
-    """The whole report, ending in a newline; colours only where ``output`` takes them."""
+    """Format the `--cluster` report. `output` only decides whether colours are used."""
     lines = [*_head(status), "", *_nodes(status, output)]
     if refused := list(_refusals(status)):
         lines += ["", "Refused", *refused]
@@ -33,7 +33,7 @@ def cluster_text(status: ClusterStatus, output: Output) -> str:
 
 
 def why_lines(waiting: Sequence[Waiting]) -> Iterator[str]:
-    """Two lines for each thing that does not go on: why; then since when, by whom, until when."""
+    """Yield each wait's reason, then a line with its age, its blockers and its end condition."""
     for wait in waiting:
         yield one_line(f"{wait.subject}: {wait.reason}")
         age = f"for {duration(wait.since_ms)}" if wait.since_ms else ""
@@ -45,7 +45,6 @@ def why_lines(waiting: Sequence[Waiting]) -> Iterator[str]:
 
 
 def why_text(data: WhyData) -> str:
-    """What --why prints, ending in a newline."""
     lines = [*why_lines((*data.waiting, *data.problems))] or ["nothing is blocked"]
     if data.writer not in ("", data.node, *data.answered):
         lines.append(
@@ -110,7 +109,7 @@ def _nodes(status: ClusterStatus, output: Output) -> Iterator[str]:
 
 
 def _refusals(status: ClusterStatus) -> Iterator[str]:
-    """Why nodes do not talk, once for all links of one."""
+    """Yield the reasons why links were refused, without repeating a reason for the same node."""
     for node in status.nodes:
         for why in dict.fromkeys(link.refusal for link in node.links if link.refusal):
             yield "  " + one_line(f"{node.name}: {why}")
@@ -129,7 +128,7 @@ def _row(node: NodeInfo, this: str) -> tuple[str, ...]:
 
 
 def node_state(node: NodeInfo) -> str:
-    """A word of COLOUR."""
+    """Return the node's state as a key of `COLOUR`."""
     if not node.alive:
         return "fenced" if node.fenced else "silent"
     return "suspect" if node.suspect else "alive"
@@ -145,7 +144,7 @@ def _date(seconds: int) -> str:
 
 
 def link_ends(link: LinkInfo) -> str:
-    """This end is not known while it is down."""
+    """Format a link as "local-remote". The local address is unknown while the link is down."""
     return one_line("-".join(filter(None, (link.local, link.remote))))
 
 

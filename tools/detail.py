@@ -1,8 +1,8 @@
-"""``mdcadm --detail``: text, --brief and --export, label by label as mdadm 4.2 prints them.
+"""Output of `mdcadm --detail`, including `--brief` and `--export`, in mdadm 4.2's format.
 
-Source: mdadm Detail.c (Detail), super1.c (detail_super1, brief_detail_super1), util.c (enough,
-human_size), lib.c (print_quoted). The rows ``Cluster Name``, ``Running On`` and ``Waiting`` are
-ours; mdadm has the first one for arrays clustered by the kernel.
+The format follows Detail.c (Detail), super1.c (detail_super1, brief_detail_super1), util.c (enough,
+human_size) and lib.c (print_quoted). mdcadm adds rows such as "Running On" and "Waiting". mdadm
+prints "Cluster Name" only for md-cluster arrays.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ _STATES: Final = {
     MemberWord.FAULTY: " faulty",
 }
 _UNUSABLE_HERE: Final = ("lease", "leaving", "left", "path")
-"""Causes of waits: a spectator's reads are blocked, or this node has given the array up."""
+"""Wait causes that make the array unusable on this node, such as a lost lease or lost paths."""
 
 
-# --- what the states mean ----------------------------------------------------------------
+# --- array state -------------------------------------------------------------------------
 
 
 def available(array: ArrayDetail) -> list[bool]:
-    """For each role, whether a member in sync holds it."""
+    """Return, for each role, whether an in-sync member fills it."""
     roles = {member.role for member in array.members if member.state is MemberWord.IN_SYNC}
     return [role in roles for role in range(array.raid_disks)]
 
 
 def enough(array: ArrayDetail) -> bool:
-    """Whether what is in sync holds all the data (util.c enough)."""
+    """Return whether the in-sync members hold all of the data, like mdadm's enough() in util.c."""
     there = available(array)
     near, far = array.layout & 255, array.layout >> 8 & 255
     if array.level != 10 or not there or not near * far:
@@ -63,20 +63,20 @@ def enough(array: ArrayDetail) -> bool:
 
 
 def test_code(array: ArrayDetail) -> int:
-    """Exit code of --test: 0 all there, 1 degraded, 2 not usable, 4 absent from this node."""
+    """Return the `--test` exit code: 0 healthy, 1 degraded, 2 unusable, 4 stopped on this node."""
     if array.stopped_here:
         return 4
     if array.state is ArrayWord.INACTIVE or not enough(array):
         return 2
     if array.health is not None:
         return CODES[array.health]
-    if any(wait.cause in _UNUSABLE_HERE for wait in array.waiting):  # of an older daemon
+    if any(wait.cause in _UNUSABLE_HERE for wait in array.waiting):  # Older daemons omit `health`.
         return 2
     return 0 if all(available(array)) and not array.forked else 1
 
 
 def md_uuid(text: str) -> str:
-    """A UUID as mdadm prints it; what is none stays as it is."""
+    """Format a UUID as mdadm does. Text that is not a UUID is only escaped."""
     digits = text.replace("-", "").replace(":", "")
     if len(digits) != 32:
         return printable(text)
@@ -84,7 +84,7 @@ def md_uuid(text: str) -> str:
 
 
 def state_words(array: ArrayDetail) -> str:
-    """``clean, degraded, recovering`` ... as after ``State :``."""
+    """Return the value of the "State" row, such as "clean, degraded, recovering"."""
     if array.state is ArrayWord.INACTIVE:
         return "inactive, forked" if array.forked else "inactive"
     words: list[str] = [array.state]
@@ -105,11 +105,11 @@ def state_words(array: ArrayDetail) -> str:
     return text
 
 
-# --- text --------------------------------------------------------------------------------
+# --- the full report ---------------------------------------------------------------------
 
 
 def detail_text(array: ArrayDetail, word: str = "") -> str:
-    """The whole report, ending in a newline. word: what it is called in, if not by its name."""
+    """Format the full report. If given, `word` replaces the device path in the heading."""
     blocks = (_head(array, word), _counts(array), _shape(array), _names(array), _table(array))
     return "".join(f"{line}\n" for block in blocks for line in block)
 
@@ -119,7 +119,7 @@ def _row(label: str, value: object) -> str:
 
 
 def _near_or_far(layout: int) -> str:
-    """A raid10's layout as in --create (util.c print_r10_layout)."""
+    """Format a RAID10 layout, such as "near=2" (util.c, print_r10_layout)."""
     near, far = layout & 255, layout >> 8 & 255
     parts = [f"near={near}"] if near != 1 else []
     if far != 1:
@@ -132,7 +132,7 @@ def _sized(sectors: int) -> str:
 
 
 def _date(seconds: int) -> str:
-    """C's ctime() cut to 24 characters; the number itself where the year has five digits."""
+    """Format a time like C's ctime(), or as a plain number if it is out of range."""
     try:
         return time.ctime(seconds)[:24]
     except (OverflowError, ValueError, OSError):
@@ -157,11 +157,11 @@ def _head(array: ArrayDetail, word: str) -> Iterator[str]:
         yield ""
     if array.updated_s:
         yield _row("Update Time", _date(array.updated_s))
-    yield _row("State", f"{state_words(array)} ")  # with mdadm's blank at the end
+    yield _row("State", f"{state_words(array)} ")  # mdadm also prints the trailing space.
 
 
 def _counts(array: ArrayDetail) -> Iterator[str]:
-    """As the kernel counts (md.c get_array_info): a rebuilding member is a working spare."""
+    """Yield the device counts. As in md.c (get_array_info), a rebuilding member is a spare."""
     states = [member.state for member in array.members if not member.snapshot]
     active, failed = states.count(MemberWord.IN_SYNC), states.count(MemberWord.FAULTY)
     working = len(states) - failed
@@ -202,7 +202,7 @@ def _names(array: ArrayDetail) -> Iterator[str]:
     if array.nbd_uri:
         yield _row("NBD Address", printable(array.nbd_uri))
     for member in array.members:
-        if member.ordering:  # by number: scripts look for paths to find the rows of the table
+        if member.ordering:  # Print no path here: scripts find the member table's rows by path.
             text = f"{member.write_cache}, {'FUA' if member.fua else 'no FUA'}"
             text += f", ordering: {member.ordering}"
             yield _row(f"Member {member.number} Cache", printable(text))
@@ -266,8 +266,7 @@ def _snapshot(array: ArrayDetail) -> Iterator[str]:
 
 
 def _table(array: ArrayDetail) -> Iterator[str]:
-    """One row a role, a removed one where nobody holds it, a second one for a replacement; then
-    spares and faulty members."""
+    """Yield the member table: each role and its replacement, then spares and faulty members."""
     yield "    Number   Major   Minor   RaidDevice State"
     first = {m.role: m for m in array.members if m.role >= 0 and not m.replacement}
     second = {m.role: m for m in array.members if m.role >= 0 and m.replacement}
@@ -301,7 +300,7 @@ def _member_row(array: ArrayDetail, member: MemberInfo, role: str) -> str:
 
 
 def _set_name(array: ArrayDetail, role: int) -> str:
-    """`` set-A``: which copy a member of a raid10 holds, where copies make sets."""
+    """Return mdadm's suffix, such as " set-A", for the RAID10 mirror set of `role`, or ""."""
     copies = array.layout & 255
     plain_near = array.level == 10 and array.layout >> 8 == 1 and 0 < copies <= 26
     if not plain_near or array.raid_disks % copies:
@@ -309,11 +308,11 @@ def _set_name(array: ArrayDetail, role: int) -> str:
     return f" set-{chr(ord('A') + role % copies)}"
 
 
-# --- lines for programs ------------------------------------------------------------------
+# --- machine-readable output -------------------------------------------------------------
 
 
 def quoted(text: str) -> str:
-    """In quotes if it has blanks or quotes in it (lib.c print_quoted, without mixed ones)."""
+    """Quote `text` if it contains blanks or quotes. Mixed quotes are not handled."""
     if not any(char in text for char in " \t'\""):
         return text
     quote = "'" if '"' in text else '"'
@@ -321,7 +320,7 @@ def quoted(text: str) -> str:
 
 
 def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = False) -> str:
-    """The ARRAY line of --brief and --scan."""
+    """Format the ARRAY line that `--brief` and `--scan` print."""
     inactive = array.state is ArrayWord.INACTIVE
     words = ["INACTIVE-ARRAY" if inactive else "ARRAY", device_of(printable(array.name))]
     if verbose:
@@ -341,7 +340,7 @@ def brief_text(array: ArrayDetail, verbose: bool = False, no_devices: bool = Fal
 
 
 def export_text(array: ArrayDetail) -> str:
-    """KEY=value lines, as udev rules and scripts import them."""
+    """Format the KEY=value lines of `--export`, for udev rules and scripts."""
     name = printable(array.name)
     lines = [
         f"MD_LEVEL=raid{array.level}",
@@ -355,7 +354,7 @@ def export_text(array: ArrayDetail) -> str:
     for member in array.members:
         base = os.path.basename(member.path) or f"missing_{member.number}"
         key = "dev_" + "".join(char if char.isascii() and char.isalnum() else "_" for char in base)
-        if key in keys:  # as /dev/vg1/data and /dev/vg2/data: whoever evaluates it needs both
+        if key in keys:  # Base names can collide, as in /dev/vg1/data and /dev/vg2/data.
             key += f"_{member.number}"
         keys.add(key)
         lines.append(f"MD_DEVICE_{key}_ROLE={member.role if member.role >= 0 else 'spare'}")

@@ -1,4 +1,4 @@
-"""`mdcadm --doctor`: every daemon examines itself, and the results are compared."""
+"""`mdcadm --doctor`: collection and comparison of every daemon's self-check."""
 
 import time
 from collections import defaultdict
@@ -21,7 +21,7 @@ SKEW_MAX_MS = 5000
 
 
 class Examined(NamedTuple):
-    """offset_ms: of the node's clock from this host's."""
+    """One node's self-check. `offset_ms` is how far its clock is ahead of this host's clock."""
 
     checkup: Checkup
     offset_ms: int = 0
@@ -66,7 +66,7 @@ def diagnose(client: Client) -> Diagnosis:
 
 
 def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, Examined | ControlError]:
-    """Of the nodes that answer heartbeats."""
+    """Request a self-check, in parallel, from every node that answers heartbeats."""
 
     def examine(name: str) -> Examined | ControlError:
         try:
@@ -82,7 +82,6 @@ def examine_all(socket: str, nodes: Iterable[NodeInfo]) -> dict[str, Examined | 
 
 
 def compare(status: ClusterStatus, results: Mapping[str, Examined | ControlError]) -> Diagnosis:
-    """Pure."""
     examined = {name: one for name, one in results.items() if isinstance(one, Examined)}
     checkups = {name: one.checkup for name, one in examined.items()}
     found = [*_unexamined(status, results), *_health(status), *_merged(checkups)]
@@ -132,7 +131,7 @@ def _different_settings(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
 
 
 def _fewer_paths(checkups: Mapping[str, Checkup]) -> Iterator[Finding]:
-    """A node that never logged in on its second path has no path that is down."""
+    """Compare path counts between nodes, since a path that was never set up is not shown down."""
     most: defaultdict[str, int] = defaultdict(int)
     for member in (member for checkup in checkups.values() for member in checkup.members):
         most[member.uuid] = max(most[member.uuid], member.paths)
@@ -160,7 +159,7 @@ def _versions(status: ClusterStatus) -> Iterator[Finding]:
 
 
 def _by_value(values: Mapping[str, str]) -> str:
-    """ "1 on a, b and 2 on c"."""
+    """Group nodes by value, as in "1 on a, b and 2 on c"."""
     names = defaultdict(list)
     for name, value in values.items():
         names[value].append(name)

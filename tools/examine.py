@@ -1,6 +1,6 @@
-"""``mdcadm --examine``: the superblock on devices, read directly; no daemon is asked.
+"""`mdcadm --examine`: superblocks read directly from devices, without the daemon.
 
-Source of the frame around each superblock: mdadm 4.2 Examine.c, super1.c (brief_examine_super1).
+The output follows mdadm 4.2, Examine.c and super1.c (brief_examine_super1).
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ from mdcluster.tools.output import Output, link_of
 
 
 class Shown(NamedTuple):
-    """A member and what is printed of it. stored: its checksum, if it was not taken for a member:
-    that is wrong, or the device is shorter than its superblock says."""
+    """A device and the superblock to print. `stored` is the on-disk checksum, and is set only if
+    the checksum is wrong or the device is shorter than its superblock says."""
 
     member: scan.Member
     superblock: Superblock
@@ -53,12 +53,11 @@ class Shown(NamedTuple):
 
 
 def run(command: Command, output: Output) -> int:
-    """Print what is on each device; exit code 1 if one of them has no superblock.
+    """Print each device's superblock. Return 1 if a device has none.
 
-    As mdadm, one with a wrong checksum, or on a device that was cut short, is printed; what is
-    wrong is also said on stderr.
-    Without devices, with --scan, all block devices of this host are looked at, or those that
-    DEVICE lines of mdadm.conf name.
+    As in mdadm, a superblock is printed even if its checksum is wrong or the device is truncated.
+    The problem is then reported on stderr. `--scan` without devices examines the devices in
+    mdadm.conf's DEVICE lines, or all block devices if there are no such lines.
     """
     paths = [path for path in command.devices if path]
     if not paths:
@@ -71,7 +70,7 @@ def run(command: Command, output: Output) -> int:
         found = [replace(m, problems=(*m.problems, *forks.get(m.path, ()))) for m in members]
         return _report(found, command, output)
     code = 0
-    # ARRAY lines group their members, so one program has to see them all.
+    # An ARRAY line covers several members, so with `--brief` one program must see all devices.
     for batch in [members] if command.brief else [[member] for member in members]:
         theirs = [member for member in batch if _for_mdadm(member, command)]
         handed = by_mdadm(command, [member.path for member in batch], output) if theirs else None
@@ -89,7 +88,7 @@ def run(command: Command, output: Output) -> int:
 
 
 def _forks(members: list[scan.Member]) -> dict[str, tuple[MetadataError]]:
-    """By path. One member alone cannot show a fork."""
+    """Return fork errors by device path. Detecting a fork takes at least two members."""
     if sum(m.superblock is not None and m.superblock.guarded for m in members) < 2:
         return {}
     from mdcluster.tools.inspection.forks import forks_among  # noqa: PLC0415 - slow to import
@@ -128,14 +127,15 @@ def _report(members: list[scan.Member], command: Command, output: Output) -> int
 
 
 def _passed_over(member: scan.Member, command: Command) -> bool:
-    """What is no member is no error in a summary; with --scan neither is what cannot be opened."""
+    """Return whether to skip a device silently: a summary skips non-members, and `--scan` also
+    skips devices that cannot be opened."""
     if any(isinstance(problem, DeviceError) for problem in member.problems):
         return command.has("scan")
     return command.brief
 
 
 def _all_devices(config: str | None) -> list[str]:
-    """In mdadm's order: what a pattern finds is taken from its end (config.c, conf_get_devs)."""
+    """List the devices to scan. Like mdadm (conf_get_devs), reverse each pattern's matches."""
     from mdcluster.tools.mdadmconf import device_words  # noqa: PLC0415
 
     words = device_words(config) or ["partitions"]
@@ -157,10 +157,7 @@ def _partitions() -> list[str]:
 
 
 def shown(member: scan.Member) -> Shown | None:
-    """What there is to print of a member, None if it has no superblock at all.
-
-    As mdadm, also of one that was cut short: the first MiB of a disk tell what it was.
-    """
+    """Return the superblock to print, even if it is damaged, or None if the device has none."""
     if member.superblock is not None:
         return Shown(member, member.superblock)
     shows = (BadChecksumError, TooSmallError)
@@ -189,7 +186,7 @@ def _print_one(one: Shown, command: Command, output: Output) -> None:
 
 
 def _md_cluster(one: Shown) -> str:
-    """The name of the md cluster whose bitmaps this member has, '' for none."""
+    """Return the md-cluster name in the member's bitmap header, or "" if there is none."""
     found = one.superblock
     at = SUPER_OFFSET_BYTES + found.bitmap_offset * SECTOR
     if not found.feature_map & FEATURE_BITMAP or at < 0:
@@ -220,11 +217,11 @@ def _as_json(member: scan.Member, one: Shown | None) -> dict[str, object]:
 
 
 _SAME: Final = ("set_uuid", "ctime", "level", "layout", "size_sectors", "chunksize_sectors")
-"""What makes members of one array for mdadm (super1.c, compare_super1), and `raid_disks`."""
+"""Fields that mdadm compares to group members into arrays (super1.c, compare_super1)."""
 
 
 def _brief(members: list[Shown], verbose: bool) -> str:
-    """One ARRAY line for each array, whatever the number of its members; as mdadm, last first."""
+    """Format one ARRAY line per array. Like mdadm, print the last array found first."""
     groups: dict[tuple[object, ...], list[Shown]] = {}
     for one in members:
         key = tuple(getattr(one.superblock, name) for name in (*_SAME, "raid_disks"))

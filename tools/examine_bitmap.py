@@ -1,8 +1,8 @@
-"""``mdcadm --examine-bitmap``: the write-intent bitmaps on members, those of all nodes.
+"""`mdcadm --examine-bitmap`: the write-intent bitmaps on a member.
 
-On a member of the cluster each node has a slot of its own (FORMAT.md); they are printed as
-mdadm prints the bitmaps of md's own cluster, with the node's name. On a plain member, or in a
-bitmap file, it is md's bitmap. Source of labels and order: mdadm 4.2, bitmap.c (ExamineBitmap).
+A cluster member has one bitmap slot per node (FORMAT.md). The slots are printed like md-cluster's
+bitmaps, with node names added. A plain member or a bitmap file has md's native bitmap instead.
+Labels and their order follow mdadm 4.2, bitmap.c (ExamineBitmap).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ NODES_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Bits:
-    """One node's bitmap, or the only one. events None: a slot of the cluster has none."""
+    """Summary of one bitmap. `events` is None for mdcluster's slots, which have no event count."""
 
     slot: int
     node: str
@@ -51,7 +51,7 @@ class Bits:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What there is on one device. head None: slots of the cluster, without md's head."""
+    """All bitmaps on one device. `head` is md's bitmap header, or None on a cluster member."""
 
     device: str
     head: native.BitmapHead | None
@@ -63,7 +63,7 @@ class Found:
 
 
 def run(command: Command, output: Output) -> int:
-    """Print each device's bitmaps; exit code 1 if one of them has none."""
+    """Print each device's bitmaps. Return 1 if a device has no bitmap."""
     found, code = [], 0
     for path in command.devices:
         try:
@@ -85,15 +85,15 @@ def run(command: Command, output: Output) -> int:
     return code
 
 
-# --- reading --------------------------------------------------------------------------
+# --- reading bitmaps ------------------------------------------------------------------
 
 
 def _read(path: str) -> Found | str:
-    """The bitmaps of a device, or why there are none. Raises MetadataError."""
+    """Return the device's bitmaps, or a message if it has none. May raise MetadataError."""
     member = scan.read_member(path)
     one = member.superblock
     if one is not None and one.guarded and member.header is not None:
-        commit = last_commit(member)  # the slots are there even with --bitmap=none
+        commit = last_commit(member)  # The slots exist on disk even with `--bitmap=none`.
         if commit and isinstance(commit.state, ArrayState) and not commit.state.writes_bitmap:
             return f"{path} doesn't have bitmap"
         return _slots(member)
@@ -130,7 +130,7 @@ def _slots(member: scan.Member) -> Found:
 
 
 def _of_md(device: DeviceReader, at: int, one: Superblock | None) -> Found | str:
-    """md's bitmap at byte `at`; in a bitmap file (no superblock) that is its start."""
+    """Read md's native bitmap at byte offset `at`. `one` is None for a bitmap file."""
     length = HEAD_BYTES
     if at < 0 or at + length > device.size_bytes:
         return f"{device.path} doesn't have bitmap"
@@ -148,8 +148,8 @@ def _of_md(device: DeviceReader, at: int, one: Superblock | None) -> Found | str
 
 
 def _bits(device: DeviceReader, at: int, first: native.BitmapHead) -> Iterator[Bits]:
-    """Of each node of md's own cluster, one after the other in whole blocks (super1.c,
-    locate_bitmap1); else the only one."""
+    """Yield md's only bitmap, or one bitmap per md-cluster node. md-cluster stores its bitmaps
+    consecutively, each padded to whole blocks (super1.c, locate_bitmap1)."""
     length = HEAD_BYTES
     stride = -(-(length + -(-first.chunks // 8)) // BLOCK) * BLOCK
     for slot in range(min(max(first.nodes, 1), NODES_MAX)):
@@ -164,7 +164,7 @@ def _bits(device: DeviceReader, at: int, first: native.BitmapHead) -> Iterator[B
         yield Bits(slot, "", head.events, head.events_cleared, head.state, bits, dirty)
 
 
-# --- output ---------------------------------------------------------------------------
+# --- text and JSON output -------------------------------------------------------------
 
 
 def _line(label: str, value: object) -> str:

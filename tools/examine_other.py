@@ -1,4 +1,4 @@
-"""``--examine`` of devices without a 1.2 superblock (0.90, 1.0, 1.1, DDF, IMSM): mdadm does it."""
+"""`--examine` through the real mdadm, for 0.90, 1.0, 1.1, DDF and IMSM metadata."""
 
 import re
 import subprocess
@@ -16,7 +16,7 @@ _RAID: Final = {"linux_raid_member", "ddf_raid_member", "isw_raid_member"}
 
 
 def has_raid_metadata(path: str) -> bool:
-    """True also if that cannot be ruled out."""
+    """Return whether the device has a RAID signature. Assume that it does if the probe fails."""
     try:
         return not _RAID.isdisjoint(probe(path))
     except OSError:
@@ -24,7 +24,7 @@ def has_raid_metadata(path: str) -> bool:
 
 
 def by_mdadm(command: Command, paths: Sequence[str], output: Output) -> int | None:
-    """Print mdadm's report on these devices. Its exit code; None if it cannot be run."""
+    """Print mdadm's report on `paths`. Return mdadm's exit code, or None if mdadm cannot run."""
     part = command.only([Step("examine", path) for path in paths])
     part.given = {name: value for name, value in part.given.items() if name != "socket"}
     try:

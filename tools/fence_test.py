@@ -1,4 +1,4 @@
-"""`mdcadm --test-fencing`: the fence agent must report every running node as on."""
+"""`mdcadm --test-fencing`: a check that the fence agent reports every running node as on."""
 
 import asyncio
 from collections.abc import Iterator, Mapping
@@ -43,7 +43,7 @@ def run(command: Command, client: Client, output: Output) -> int:
     for name, found in daemons.items():
         if not isinstance(found, Examined):
             output.error(f"the daemon on {name} was not tested: {found}")
-    # An older daemon, or a user with read-only access, gets the test of the file alone.
+    # If a daemon is too old or the user has read-only access, only the settings file is tested.
     failed = any(
         isinstance(found, ControlError) and found.refusal.code not in _CANNOT_ASK
         for found in daemons.values()
@@ -62,7 +62,7 @@ def run(command: Command, client: Client, output: Output) -> int:
 
 
 def daemon_problems(node: str, daemons: Mapping[str, object]) -> Iterator[str]:
-    """The daemons fence with the settings that they have loaded, which may not be the file's."""
+    """Yield why other daemons cannot fence `node`. Their settings may differ from the file."""
     for name, found in daemons.items():
         if name != node and isinstance(found, Examined):
             power = next((one for one in found.checkup.power if one.node == node), None)

@@ -1,8 +1,8 @@
-"""What is not the cluster's goes to the real mdadm, with the words as they are.
+"""Pass-through to the real mdadm, for commands on arrays and devices outside the cluster.
 
-An array is this host's own if md runs it here, without the cluster's metadata, and the daemon
-knows no array of that name. Nothing that writes is handed over where a device could be the
-cluster's: its superblock has the guard bit, or it has a cluster's area or nonce, or cannot be read.
+An array is local if md runs it on this host without mdcluster's metadata and the daemon knows no
+array of that name. A command that writes is never passed on if a device may belong to a cluster,
+meaning that the device has the guard bit, a cluster area or a nonce, or is unreadable.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from mdcluster.tools.mdadmconf import ArrayLine
 
 MDADM_ENV: Final = "MDCADM_MDADM"
-"""Names the program in place of ``mdadm``; for tests, and where it is not in the path."""
+"""Environment variable that overrides the mdadm executable, for tests or if it is not in PATH."""
 _HANDED_ENV: Final = "MDCADM_HANDED_OVER"
 SYS = "/sys"
 REFUSED_EXIT: Final = 1
 
 _ALWAYS: Final = ("auto-detect", "detail-platform", "udev-rules", "dump")
-"""These write to no array, or to none of a kind that the cluster could have."""
+"""Actions that are always passed to mdadm, because they cannot modify a cluster array."""
 _LOOKING: Final = {"detail", "wait", "wait-clean"}
 _OF_ARRAYS: Final = (
     *("detail", "wait", "wait-clean", "stop", "run", "readonly", "readwrite", "action"),
@@ -39,10 +39,10 @@ _OF_DEVICES: Final = ("zero-superblock", "restore")
 
 
 def hand_over(command: Command, words: list[str], output: Output) -> int:
-    """Become mdadm if the command is for it.
+    """Replace this process with mdadm if the whole command is meant for mdadm.
 
-    Misc mode takes each device by itself: mdadm does those that are its own, which are then taken
-    out of the command. Returns its exit code, 0 if there were none.
+    A misc-mode command can mix local and cluster devices. In that case, run mdadm on the local
+    devices, remove them from `command`, and return mdadm's exit code. Return 0 if mdadm is not run.
     """
     if command.mode is Mode.CREATE:
         _refuse_taken(command.array)
@@ -80,7 +80,7 @@ def _share(command: Command, theirs: list[Step], output: Output) -> int:
 
 
 def real_mdadm() -> tuple[str, dict[str, str]]:
-    """The program and its environment."""
+    """Return mdadm's executable and an environment that detects a loop back to mdcadm."""
     program = os.environ.get(MDADM_ENV) or "mdadm"
     if os.environ.get(_HANDED_ENV):
         raise UsageError(f"{program} leads back to mdcadm; set {MDADM_ENV} to the real mdadm", 1)
@@ -94,7 +94,7 @@ def _cannot_run(program: str, error: OSError) -> UsageError:
 
 
 def _theirs(command: Command) -> list[Step]:
-    """What misc mode is to do with this host's own arrays, and with devices of no cluster."""
+    """Return the misc-mode steps for mdadm: steps on local arrays and on non-cluster devices."""
     arrays = {s.device: _runs_here(s.device) for s in command.steps if s.action in _OF_ARRAYS}
     known = _known_arrays(command) if any(arrays.values()) else None
     theirs = []
@@ -113,18 +113,21 @@ def _theirs(command: Command) -> list[Step]:
 
 
 def _has_other_metadata(path: str) -> bool:
-    """Whether it has an md superblock of a version that only mdadm reads."""
+    """Return whether the device has an md superblock version that only mdadm can read."""
     from mdcluster.metadata.errors import UnsupportedError  # noqa: PLC0415
     from mdcluster.metadata.scan import read_member  # noqa: PLC0415
 
     if _is_clusters(_kernel_name(path)):
-        return False  # reading it could wait for suspended writes
+        return False  # Reading a cluster array could block while its writes are suspended.
     member = read_member(path, with_rings=False)
     return not member.superblock and any(isinstance(p, UnsupportedError) for p in member.problems)
 
 
 def wanted(command: Command) -> bool:
-    """Whether it is for the real mdadm as a whole. UsageError: for neither, or for both at once."""
+    """Return whether mdadm should run the whole command.
+
+    Raise UsageError if the command mixes local arrays with cluster arrays or devices.
+    """
     if command.action in _ALWAYS:
         return True
     if command.mode is Mode.INCREMENTAL:
@@ -160,16 +163,16 @@ def _hosts_array(command: Command, arrays: tuple[str, ...], devices: tuple[str, 
 
 
 def _starts(command: Command) -> bool:
-    """--assemble and --build: by the members named, or by what is said of the array."""
+    """Return whether an `--assemble` or `--build` command starts a local array."""
     if not command.array:
-        return False  # --assemble --scan: the cluster's arrays
+        return False  # `--assemble --scan` means the cluster's arrays.
     devices = _paths(command)
     known = _known_arrays(command)
     if _among(command.array, known):
         return False
     if devices:
         if command.mode is Mode.ASSEMBLE and all(could_be_ours(path) for path in devices):
-            return False  # the daemon says which array they are of
+            return False  # The daemon will identify the array that these devices belong to.
         _refuse_members(devices)
         return True
     if known is None or command.mode is Mode.BUILD:
@@ -181,7 +184,7 @@ def _starts(command: Command) -> bool:
 
 
 def _configured(command: Command, known: frozenset[str]) -> bool:
-    """Whether mdadm's configuration file names the array, and means none of the cluster."""
+    """Return whether mdadm.conf has an ARRAY line for the array that matches no cluster array."""
     from mdcluster.tools.mdadmconf import ConfError, read_arrays  # noqa: PLC0415
 
     try:
@@ -201,12 +204,12 @@ def _names_one_of(line: ArrayLine, known: frozenset[str]) -> bool:
 
 
 def _incremental(command: Command) -> bool:
-    """Never for what could be the cluster's: the daemon finds its members by itself.
+    """Return whether mdadm may run `--incremental`, which it must not do on cluster devices.
 
-    udev's rules take the failure that follows as "not for md", and do no more with the device.
+    The daemon finds its own members. For them mdcadm fails, so udev's rules leave the device alone.
     """
     if command.has("scan"):
-        return not _clusters_arrays()  # it would start those that the daemon is setting up
+        return not _clusters_arrays()  # mdadm would start arrays that the daemon is setting up.
     for word in command.devices:
         gone = command.has("fail") or command.has("remove")
         if gone and _is_attached(os.path.basename(word)):
@@ -217,7 +220,7 @@ def _incremental(command: Command) -> bool:
 
 
 def _is_attached(device: str) -> bool:
-    """Whether the device of this kernel's name is in an array of the cluster, gone or not."""
+    """Return whether a cluster array uses `device` (a kernel name), even if it was unplugged."""
     return any(device in _attached(array) for array in _clusters_arrays())
 
 
@@ -225,7 +228,7 @@ def _is_attached(device: str) -> bool:
 
 
 def _runs_here(word: str) -> str:
-    """The kernel's name of the array that md runs here under this name, not the cluster's."""
+    """Return the kernel name of the local, non-cluster array that `word` names, or ""."""
     paths = (word,) if word.startswith("/") else (f"/dev/md/{word}", f"/dev/{word}")
     for path in paths:
         kernel = _kernel_name(path)
@@ -235,7 +238,7 @@ def _runs_here(word: str) -> str:
 
 
 def _kernel_name(path: str) -> str:
-    """Of a block device; '' if it is none."""
+    """Return a block device's kernel name, such as "md127", or "" for any other path."""
     import stat  # noqa: PLC0415
 
     try:
@@ -249,20 +252,20 @@ def _kernel_name(path: str) -> str:
 
 
 def _refuse_taken(word: str) -> None:
-    """Who makes an array goes on with its device: that must not be another one. (One that is
-    clear is none: an open(2) of its path has made it.)"""
+    """Refuse to create an array under a local array's name, which the user would then write to.
+    An array in state "clear" does not count: merely opening an md device node creates one."""
     kernel = _runs_here(word)
     if kernel and _attribute(kernel, "array_state") != "clear":
         raise UsageError(f"{word} is in use by the local array {kernel}", REFUSED_EXIT)
 
 
 def _is_clusters(kernel: str) -> bool:
-    """Whether md runs it for a daemon of ours."""
+    """Return whether mdclusterd manages the md array with this kernel name."""
     return _attribute(kernel, "metadata_version") == "external:mdcluster"
 
 
 def _attribute(kernel: str, name: str) -> str:
-    """Of md's array; '' if it cannot be read."""
+    """Read an md array's sysfs attribute. Return "" if it is unreadable."""
     try:
         with open(f"{SYS}/block/{kernel}/md/{name}") as file:
             return file.read(64).strip()
@@ -285,7 +288,7 @@ def _attached(kernel: str) -> list[str]:
 
 
 def _past_gates(device: str) -> set[str]:
-    """The member under an error gate; any other device gives itself."""
+    """Return the members underneath an error gate, or `device` itself if it is no error gate."""
     try:
         with open(f"{SYS}/block/{device}/dm/name") as file:
             is_gate = file.read(64).startswith("mdcluster-gate-")
@@ -303,11 +306,11 @@ def _names(folder: str) -> list[str]:
         return []
 
 
-# --- what the cluster has --------------------------------------------------------------------
+# --- the cluster's arrays and devices --------------------------------------------------------
 
 
 def spell_out(command: Command) -> None:
-    """`md5` is array 5, as the kernel has it; where there is none, it may be `/dev/md/md5`."""
+    """Rewrite a name like "md5" to "/dev/md/md5" if the cluster has array "md5" but not "5"."""
 
     def is_array(step: Step) -> bool:
         return command.mode is Mode.MONITOR or step.action in ON_ARRAYS
@@ -328,7 +331,7 @@ def spell_out(command: Command) -> None:
 
 
 def _known_arrays(command: Command) -> frozenset[str] | None:
-    """Names and UUIDs of the daemon's arrays; None if it cannot be asked."""
+    """Return the names and UUIDs of the cluster's arrays, or None if the daemon is unreachable."""
     from mdcluster.control.arrays import ArrayList  # noqa: PLC0415
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
     from mdcluster.control.verbs import NoArgs, Verb  # noqa: PLC0415
@@ -347,7 +350,7 @@ def _known_arrays(command: Command) -> frozenset[str] | None:
 
 
 def _among(word: str, known: frozenset[str] | None) -> bool:
-    """UsageError if it may as well be the host's: `/dev/md0` where that is not the cluster's 0."""
+    """Return whether `word` names a cluster array. Raise UsageError if a local one matches too."""
     try:
         name = values.array_name(word)
     except UsageError:
@@ -376,7 +379,7 @@ def _refuse_members(paths: Iterable[str]) -> None:
 
 
 def could_be_ours(path: str) -> str:
-    """Why a device may belong to a cluster; '' if it does not, or is not there."""
+    """Return why the device may belong to a cluster, or "" if it does not or is missing."""
     from mdcluster.members.look import look  # noqa: PLC0415
 
     if not os.path.exists(path):

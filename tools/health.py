@@ -1,4 +1,4 @@
-"""``mdcadm --cluster --test``: the cluster's problems, with the exit code. Pure."""
+"""Problems and exit codes of `mdcadm --cluster --test`. This module does no I/O."""
 
 from collections.abc import Iterable, Iterator
 
@@ -53,5 +53,5 @@ def _of_waits(status: ClusterStatus) -> Iterator[tuple[int, str]]:
         if wait.cause in ("md_hangs", "path", "state_directory", "vote", "ungated"):
             code = UNUSABLE if wait.cause in ("md_hangs", "path") else DEGRADED
             yield code, f"{wait.subject}: {wait.reason}"
-        elif wait.cause == "lease" and status.io_lease_ms_left is None:  # a spectator's reads
+        elif wait.cause == "lease" and status.io_lease_ms_left is None:  # a spectator's read lease
             yield UNUSABLE, f"{wait.subject}: {wait.reason}"

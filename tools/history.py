@@ -1,4 +1,4 @@
-"""``mdcadm --history``: what has happened, as the local daemon kept it."""
+"""`mdcadm --history`: the events that the local daemon has recorded."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from mdcluster.control.verbs import HistoryArgs, Verb
 from mdcluster.tools.output import one_line
 
 PAGES_MAX: Final = 64
-"""More than a daemon keeps."""
+"""Limit on the pages fetched. A daemon's whole history fits in fewer pages."""
 NUMBER_MAX: Final = 1 << 53
 
 
 class History(NamedTuple):
-    """dropped: how many entries there were before the first that is kept."""
+    """The retained events. `dropped` counts older entries that the daemon has discarded."""
 
     dropped: int
     entries: tuple[HistoryEntry, ...]
 
 
 def fetch(client: Client) -> History:
-    """All that is kept. ControlError if the daemon does not tell."""
+    """Fetch the whole history page by page. Raise ControlError if a request fails."""
     entries: list[HistoryEntry] = []
     first = 0
     for _ in range(PAGES_MAX):
@@ -39,20 +39,19 @@ def fetch(client: Client) -> History:
 
 
 def latest(client: Client, count: int) -> tuple[HistoryEntry, ...]:
-    """The last `count` entries, or fewer."""
+    """Fetch at most `count` of the newest entries."""
     last = client.ask(Verb.HISTORY, HistoryArgs(NUMBER_MAX), HistoryData).last
     return client.ask(Verb.HISTORY, HistoryArgs(max(last - count, 0)), HistoryData).entries
 
 
 def about(history: History, arrays: tuple[str, ...]) -> History:
-    """What is about these arrays, named by name or UUID; one may be gone since."""
+    """Keep only the entries about `arrays` (names or UUIDs). The arrays need not exist any more."""
     wanted = {name.lower() for name in arrays} | set(arrays)
     found = (e for e in history.entries if e.array in wanted or e.array_uuid in wanted)
     return history._replace(entries=tuple(found))
 
 
 def text(history: History) -> str:
-    """A line for each, ending in a newline; before them, that older ones are not kept."""
     lines = []
     if history.dropped:
         lines.append(f"({history.dropped} older entries are no longer kept)")
@@ -69,14 +68,14 @@ def _lines(entries: tuple[HistoryEntry, ...]) -> Iterator[str]:
 
 
 def words(event: str, array: str, node: str, text: str, by: str) -> str:
-    """``changed data: ... (asked by root@a)``: what happened, for people."""
+    """Describe an event for the user, as in "changed data: ... (requested by root@a)"."""
     about = ", ".join(filter(None, (array, node)))
     asked = f" (requested by {by})" if by else ""
     return f"{title(event)}{' ' if about else ''}{about}{': ' if text else ''}{text}{asked}"
 
 
 def local_time(text: str, shape: str = "%Y-%m-%d %H:%M:%S") -> str:
-    """``2026-01-31 12:00:00``; ``?`` for what is no time."""
+    """Format an ISO 8601 timestamp in local time. Return "?" if it is invalid."""
     try:
         return datetime.fromisoformat(text).astimezone().strftime(shape)
     except (ValueError, OverflowError, OSError):

@@ -3,13 +3,13 @@
 import gc
 
 _THRESHOLD = 50_000
-"""Allocations between collections: more than any short command makes, yet --watch stays small."""
+"""Allocations between garbage collections. Short commands never collect, but `--watch` does."""
 
 
 def mdcadm() -> int:
     gc.set_threshold(_THRESHOLD)
-    from mdcluster.tools.mdcadm import main  # noqa: PLC0415  imports allocate most
+    from mdcluster.tools.mdcadm import main  # noqa: PLC0415  import after tuning the collector
 
     code = main()
-    gc.freeze()  # spares the collections at exit
+    gc.freeze()  # Skip the garbage collections at interpreter exit.
     return code

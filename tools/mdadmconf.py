@@ -1,6 +1,6 @@
-"""A mdadm.conf(5): its ARRAY lines, and what it says about monitoring.
+"""Parser for the ARRAY, DEVICE and monitoring lines of mdadm.conf(5).
 
-Source of the syntax: that page, and mdadm 4.2, config.c (keywords may be shortened to three).
+As in mdadm 4.2 (config.c), a keyword may be abbreviated to three letters.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from mdcluster.files import read_bounded
 FILES: Final = ("/etc/mdadm/mdadm.conf", "/etc/mdadm.conf")
 FILE_BYTES_MAX: Final = 1 << 20
 NO_FILES: Final = ("none", "partitions", "containers")
-"""What --config may name instead of a file."""
+"""Keywords that `--config` accepts in place of a file name."""
 _KEYWORDS: Final = ("mailaddr", "mailfrom", "program", "monitordelay", "array", "devices")
 _WORD: Final = re.compile(r"""(?:"[^"]*"|'[^']*'|[^\s"'])+""")
 _QUOTED: Final = re.compile(r""""([^"]*)"|'([^']*)'""")
 
 
 class ConfError(MdclusterError):
-    """The file cannot be read as one; the text says why."""
+    """mdadm.conf is unreadable, too large or not a text file."""
 
 
 class ArrayLine(NamedTuple):
-    """device: '' if none is named; uuid and name as they are written, '' if they are not."""
+    """One ARRAY line. `device`, `uuid` and `name` are verbatim, or "" if the line omits them."""
 
     device: str
     uuid: str
@@ -40,7 +40,7 @@ class ArrayLine(NamedTuple):
     devices: tuple[str, ...] = ()
 
     def is_for(self, device: str) -> bool:
-        """`/dev/md0`, `/dev/md/0`, `md0` and `0` are one name (config.c, devname_matches)."""
+        """Compare names like mdadm's devname_matches(): /dev/md0, /dev/md/0, md0 and 0 match."""
         return bool(self.device) and _short(self.device) == _short(device)
 
 
@@ -49,7 +49,7 @@ def _short(device: str) -> str:
 
 
 class Conf(NamedTuple):
-    """'' and 0 for what is not said. spares: by name or UUID of the array."""
+    """Monitor settings, "" or 0 if unset. `spares` maps an array name or UUID to a spare count."""
 
     mail: str = ""
     mail_from: str = ""
@@ -59,7 +59,7 @@ class Conf(NamedTuple):
 
 
 def read_arrays(path: str | None) -> list[ArrayLine]:
-    """In their order; arrays to be ignored are left out."""
+    """Return the ARRAY lines in file order, except for lines marked <ignore>."""
     return parse_arrays(_text(path))
 
 
@@ -69,12 +69,12 @@ def parse_arrays(text: str) -> list[ArrayLine]:
 
 
 def load(path: str | None) -> Conf:
-    """The file that was named, or mdadm's own if there is one (``none``: no file)."""
+    """Read the monitor settings from `path`, or from the default mdadm.conf if `path` is None."""
     return parse(_text(path))
 
 
 def device_words(path: str | None) -> list[str]:
-    """What DEVICE lines name: patterns, and words like ``partitions``."""
+    """Return the glob patterns and keywords (such as "partitions") of all DEVICE lines."""
     found = (words for keyword, words in _lines(_text(path)) if keyword == "devices")
     return [word if "/" in word else word.lower() for words in found for word in words]
 
@@ -89,7 +89,7 @@ def _text(path: str | None) -> str:
 
 
 def parse(text: str) -> Conf:
-    """What is of no use here is skipped, as mdadm does; the first of its kind counts."""
+    """Parse the monitor settings. Unknown lines are skipped, and a keyword's first value wins."""
     found: dict[str, str] = {}
     spares: dict[str, int] = {}
     for keyword, words in _lines(text):
@@ -107,7 +107,7 @@ def parse(text: str) -> Conf:
 
 
 def _read(path: str) -> str:
-    """A file, or the *.conf files of a directory by name (config.c, conf_file_or_dir)."""
+    """Read a file, or a directory's *.conf files in name order (config.c, conf_file_or_dir)."""
     try:
         if os.path.isdir(path):
             names = sorted(name for name in os.listdir(path) if re.fullmatch(r"[^.].*\.conf", name))
@@ -121,18 +121,17 @@ def _read(path: str) -> str:
         raise ConfError(f"{path} is larger than {FILE_BYTES_MAX >> 20} MiB")
     utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     text = raw.decode("utf-16" if utf16 else "utf-8-sig", "replace")
-    if text.count("\0") > len(text) // 4:  # a stray one spoils only its own line
+    if text.count("\0") > len(text) // 4:  # Tolerate stray NULs, which spoil only their own line.
         raise ConfError(f"{path} contains NUL bytes (UTF-16, or not a text file); save it as UTF-8")
-    return text.lstrip()  # an indented first line does not continue the previous file
+    return text.lstrip()  # An indented first line must not continue the previous file's last line.
 
 
 _read_pipe = cache(read_bounded)
-"""A pipe, as in --config=<(...), can be read only once."""
+"""A cached reader, because a pipe such as `--config=<(...)` can be read only once."""
 
 
 def _lines(text: str) -> Iterator[tuple[str, list[str]]]:
-    """Keyword, and the words behind it, of each line that matters; one that begins with a space
-    continues the one before."""
+    """Yield (keyword, arguments) per known line. An indented line continues the previous line."""
     lines: list[list[str]] = []
     for line in text.splitlines():
         words: list[str] = []
@@ -165,7 +164,7 @@ def _array_line(words: list[str]) -> ArrayLine:
 
 
 def _spares(line: ArrayLine) -> dict[str, int]:
-    """``/dev/md/data spares=1 UUID=...`` -> {data: 1, UUID: 1}."""
+    """Map the line's array name and UUID to its "spares=" count."""
     if line.spares is None:
         return {}
     names = [plain_name(line.device).rpartition("/")[2].lower()] if line.device else []

@@ -1,8 +1,8 @@
-"""mdcadm: manage the arrays of a cluster, in mdadm's grammar, through the local daemon.
+"""Entry point of `mdcadm`, which manages cluster arrays through the local daemon.
 
-Exit codes as mdadm's: 0 done, 1 it failed, 2 the command line was not understood;
-``--detail --test``: 0 fine, 1 degraded, 2 not usable, 4 error; ``--wait``: 0 it waited,
-1 there was nothing to wait for. Imports are few and late: --detail must be fast.
+The grammar and exit codes are mdadm's: 0 success, 1 failure, 2 usage error. `--detail --test`
+returns 0 healthy, 1 degraded, 2 unusable or 4 error. `--wait` returns 1 if there was nothing to
+wait for. Most modules are imported on demand, because `--detail` must start quickly.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _STREAMS = {
     "wait-ready": "readiness",
     "serve": "serve.command",
 }
-"""Actions that outlast a connection to the daemon, and their modules."""
+"""Modules of the long-running actions, which open and reopen their own daemon connections."""
 _WITH_CLIENT = {
     "test-fencing": "fence_test",
     "scheduled-check": "scheduled_check",
@@ -39,7 +39,7 @@ _WITH_CLIENT = {
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command line; returns the exit code."""
+    """Run one command line and return the exit code."""
     ready_streams()
     words = list(sys.argv[1:] if argv is None else argv)
     output = Output(sys.stdout, sys.stderr)
@@ -66,8 +66,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _raise_again(error: BaseException | None) -> bool:
-    """Python drops an exception that a signal handler raises inside a finalizer, and the command
-    would run on. An alarm raises it again once the finalizer has ended."""
+    """Re-raise an interrupt from a SIGALRM handler 10 ms later. Python discards an exception that
+    a signal handler raises inside a finalizer, so the command would otherwise keep running."""
     if not isinstance(error, KeyboardInterrupt | SystemExit):
         return False
     import signal  # noqa: PLC0415  most commands never need it
@@ -101,7 +101,7 @@ def _run(words: list[str], output: Output) -> int:
 
 
 def _dispatch(command: Command, output: Output) -> int:
-    """Each action of misc mode in its turn; exit codes are or-ed, as in mdadm."""
+    """Run the command's actions in order. As in mdadm, their exit codes are ORed."""
     code = 0
     for part in command.parts():
         code |= _one(part, output)

@@ -1,7 +1,7 @@
-"""mdcinspect: look at what is written on members, running or not, without writing anything.
+"""Entry point of `mdcinspect`, a read-only viewer for the metadata on members.
 
-Exit codes: 0 all fine, 1 something is wrong with what was read (one line each on stderr),
-2 wrong usage or a device that cannot be opened.
+The array may be running. Exit code 1 means that problems were found, each reported on one line
+of stderr. Exit code 2 means a usage error or a device that cannot be opened.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ EXIT_DAMAGED: Final = 1
 EXIT_UNUSABLE: Final = 2
 EXIT_INTERRUPTED: Final = 130
 RING_MEMBERS_MAX: Final = 64
-"""Rings are up to 4 MiB on each member, and their commits many times that once decoded."""
+"""Limits memory use: a member's rings take up to 4 MiB, and many times more once decoded."""
 LOOKS_MAX: Final = 5
 LOOK_PAUSE_S: Final = 0.1
-"""A commit is on all members by then."""
+"""Pause between scans, long enough for a commit in flight to reach all members."""
 
 
 class View(NamedTuple):
-    """make: members that were read to a report. rings: whether it needs them."""
+    """A subcommand. `make` builds its report, and `rings` says whether it needs commit rings."""
 
     make: Callable[[Scan], Report]
     text: str
@@ -138,11 +138,11 @@ def _example(*views: View) -> str:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run `mdcinspect VIEW MEMBER...`; returns the exit code."""
+    """Run `mdcinspect VIEW MEMBER...` and return the exit code."""
     ready_streams()
     try:
         return _run(argv)
-    except KeyboardInterrupt:  # a disk may take its time
+    except KeyboardInterrupt:  # The user may give up on a slow disk.
         return EXIT_INTERRUPTED
 
 
@@ -170,7 +170,7 @@ def _run(argv: Sequence[str] | None) -> int:
             for section in report.sections:
                 _print_section(section)
         sys.stdout.flush()
-    except BrokenPipeError:  # the reader (head, less) has seen enough
+    except BrokenPipeError:  # The reader, such as head or less, has exited.
         nobody_reads()
     except OSError as error:
         nobody_reads()
@@ -184,11 +184,10 @@ def _run(argv: Sequence[str] | None) -> int:
 
 
 def _look(view: View, paths: Sequence[str]) -> tuple[Report, list[MetadataError]]:
-    """The report, and what is wrong, each once: the first look that finds nothing which the one
-    before did not find.
+    """Scan until no new problem appears. Return the last report and its distinct problems.
 
-    Each member is of one moment, but not of the same one as the next member: what was going on in
-    between is not found again. If that never ends, what the last look finds counts.
+    Members are read one after another, so a commit in flight can look like an inconsistency. Such
+    a transient problem is gone in the next scan. After `LOOKS_MAX` scans, the last result is used.
     """
     known_at: Mapping[UUID, tuple[int, int]] = {}
     before: set[tuple[str, str]] = set()
@@ -222,7 +221,7 @@ def _print_json(view: str, report: Report, problems: Sequence[MetadataError]) ->
 
 
 def _print_section(section: Section) -> None:
-    """Escaped: paths and names from disks may hold what a terminal acts on, or no text at all."""
+    """Print a section with escaping, since names from disks may contain control characters."""
     for line in (section.title, *section.lines):
         print(printable(line))
     if section.columns:
@@ -232,7 +231,7 @@ def _print_section(section: Section) -> None:
 
 
 def _print_plain(table: Sequence[Sequence[str]]) -> None:
-    """Columns padded with spaces, two between them: for pipes, files and grep."""
+    """Print a table as space-padded columns, for pipes and files."""
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
         cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))
@@ -240,11 +239,11 @@ def _print_plain(table: Sequence[Sequence[str]]) -> None:
 
 
 def _print_rich(table: Sequence[Sequence[str]]) -> None:
-    from rich.console import Console  # noqa: PLC0415 - only for a terminal, it is slow to import
+    from rich.console import Console  # noqa: PLC0415 - slow to import
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
 
-    columns, *rows = ([Text(cell) for cell in row] for row in table)  # no markup in names
+    columns, *rows = ([Text(cell) for cell in row] for row in table)  # `Text` disables markup.
     shown = Table(box=None, pad_edge=True, header_style="bold")
     for column in columns:
         shown.add_column(column, no_wrap=True)
@@ -252,7 +251,7 @@ def _print_rich(table: Sequence[Sequence[str]]) -> None:
         shown.add_row(*row)
     console = Console()
     wanted = console.measure(shown, options=console.options.update(max_width=1000)).maximum
-    Console(width=max(console.width, wanted)).print(shown)  # never cut: the terminal wraps it
+    Console(width=max(console.width, wanted)).print(shown)  # Let long rows wrap, not truncate.
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""The actions of the OCF resource agent (share/ocf/array): start and stop an array on this node.
+"""Actions of the OCF resource agent (`share/ocf/array`), which runs an array on this node.
 
-Whether the array runs is asked of this host, not of the committed state: a kernel array outlives
-its daemon, and a node stays listed as running until the writer notices its reboot.
+The agent checks this host, not the committed state, to see whether the array runs. A kernel array
+outlives its daemon, and a rebooted node stays listed as running until the writer notices.
 """
 
 import os
@@ -34,19 +34,19 @@ from mdcluster.tools.output import one_line
 SUCCESS, ERR_GENERIC, ERR_CONFIGURED, NOT_RUNNING = 0, 1, 6, 7
 RETRY_S = 0.5
 COMMIT_S = 4.0
-"""How long a stop waits for the cluster once the array does not run here."""
+"""Minimum time that a stop waits for its commit, even if the array has already stopped here."""
 SYS_BLOCK = Path("/sys/block")
 
 
 class Agent:
-    """An action raises ControlError if it is worth another attempt."""
+    """The OCF actions for one array. An action raises ControlError if it should be retried."""
 
     def __init__(
         self, name: str, client: Client, *, start_degraded: bool, limit_s: float = 90
     ) -> None:
         self._limit_s = limit_s
         self._began_s = time.monotonic()
-        self._has_run = False  # at some time during this stop
+        self._has_run = False  # True once this stop action has seen the array running.
         self._name = name
         self._client = client
         self._start_degraded = start_degraded
@@ -59,19 +59,19 @@ class Agent:
             if not unknown or _in_kernel(self._name):
                 raise
             return NOT_RUNNING
-        # Not a failure: a stop would hang while writes wait, and get this node fenced.
+        # Only warn. On failure Pacemaker would stop the array, hang on I/O, and fence this node.
         for problem in array.problems:
             print(f"WARNING: {array.health}: {one_line(describe(problem))}", file=sys.stderr)
         return SUCCESS if array.nbd_uri or _in_kernel(array.name) else NOT_RUNNING
 
     def start(self) -> int:
         known = self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail).name
-        if known != self._name:  # without the daemon, an alias could not be found in sysfs
+        if known != self._name:  # If the daemon is down, only the real name can be found in sysfs.
             return _fail(ERR_CONFIGURED, f"{self._name} is an alias; set array={known}")
         args = AssembleArgs(proposal(), self._name, run=self._start_degraded, scope=Scope.NODE)
         try:
             self._client.call(Verb.ASSEMBLE, args)
-        except RefusedError as error:  # older daemons reject the argument, so it is sent on demand
+        except RefusedError as error:  # Older daemons reject `run_after_wait`, so send it on retry.
             if error.code != Code.PREPARE_FAILED or args.run:
                 raise
             waiting = args._replace(proposal=proposal(), run_after_wait=True)
@@ -92,21 +92,21 @@ class Agent:
                 with Client(self._client.path, patience_s=0) as client:
                     client.call(Verb.STOP, args, self._on_waiting)
         except ControlError:
-            if not self._is_stopped():  # otherwise a failed stop would fence the host in vain
+            if not self._is_stopped():  # A needless failure would get this host fenced.
                 raise
         if self.monitor() == SUCCESS:
             raise ControlError(f"{self._name} still runs on this node; see mdcadm --why")
         return SUCCESS
 
     def _on_waiting(self, reply: Reply) -> None:
-        """The cluster may wait for a quorum or for another node's fence, and the stop would time
-        out. The daemon goes on with the request without us."""
+        """Stop waiting once the array has stopped here or time is up. The commit may need a quorum
+        or a fence and outlast Pacemaker's timeout. The daemon still completes the request."""
         waited_s = time.monotonic() - self._began_s
         if waited_s >= COMMIT_S and (waited_s >= self._limit_s or self._is_stopped()):
             raise ControlError(f"cannot stop {self._name}: {reply.text}")
 
     def _is_stopped(self) -> bool:
-        """md stops before the commit, and starts again if the cluster abandons that."""
+        """Return whether the stop is final. md restarts the array if the commit is abandoned."""
         if self.monitor() == SUCCESS:
             return False
         with suppress(NoDaemonError):
@@ -117,13 +117,13 @@ class Agent:
         return self._client.ask(Verb.DETAIL, ArrayArgs(self._name), ArrayDetail)
 
     def migrate_to(self) -> int:
-        """On the source, which keeps the array until its stop."""
+        """Check that the migration source runs the array. The later stop action releases it."""
         if self.monitor() != SUCCESS:
             return _fail(ERR_GENERIC, f"{self._name} does not run on this node")
         return SUCCESS
 
     def migrate_from(self) -> int:
-        """On the target: activate an exclusive array beside its owner."""
+        """Start the array on the migration target, even if it is exclusive to the source."""
         if not self._detail().exclusive:
             return self.start()
         self._client.call(Verb.ACTIVATE, ActivateArgs(proposal(), self._name, migrate=True))
@@ -131,7 +131,7 @@ class Agent:
 
     def _is_meant_to_run(self) -> bool:
         arrays = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
-        # An exclusive array may have a start that still waits for a fence; a stop cancels it.
+        # An exclusive array may have an activation waiting for a fence, which a stop must cancel.
         return any(
             a.name == self._name and (a.exclusive or (a.active and not a.stopped_here))
             for a in arrays
@@ -150,7 +150,7 @@ def main(action: str) -> int:
     try:
         name = _array_name()
     except values.UsageError as error:
-        # No such array was ever started, and a failed stop gets the node fenced.
+        # An invalid name was never started, so its stop succeeds. A failed stop causes fencing.
         return SUCCESS if action == "stop" else _fail(ERR_CONFIGURED, f"parameter array: {error}")
     if action == "validate-all":
         return SUCCESS
@@ -172,7 +172,7 @@ def _array_name() -> str:
 
 
 def _retry(action: Callable[[], int], limit_s: float) -> int:
-    """Ride out an election or a restart of the daemon."""
+    """Retry `action` for up to `limit_s`, to outlast an election or a daemon restart."""
     deadline_s = time.monotonic() + limit_s
     while True:
         try:

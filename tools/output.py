@@ -1,4 +1,4 @@
-"""Where ``mdcadm`` prints: reports on stdout, messages on stderr, one line each."""
+"""Output of `mdcadm`: reports on stdout, and one-line messages on stderr."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _COLOURS = {"green": "32", "yellow": "33", "red": "31", "bold": "1"}
 
 
 class Output:
-    """quiet: say only what went wrong."""
+    """The output streams of a command. `quiet` suppresses all messages except errors."""
 
     def __init__(self, out: TextIO, err: TextIO, quiet: bool = False) -> None:
         self.out = out
@@ -28,33 +28,33 @@ class Output:
         self.quiet = quiet
 
     def print(self, text: str) -> None:
-        """A report, or a part of one, as it is."""
+        """Write `text` to stdout without escaping it or adding a newline."""
         self.out.write(text)
 
     def print_json(self, value: Any) -> None:
-        """One document: dataclasses as objects, sizes in sectors, UUIDs as they came."""
+        """Write `value` to stdout as one indented JSON document."""
         json.dump(plain(value), self.out, indent=2, sort_keys=False)
         self.out.write("\n")
 
     def print_json_line(self, value: Any) -> None:
-        """One document on one line, and out it goes: for streams."""
+        """Write `value` as one line of JSON and flush it, for commands that stream."""
         json.dump(plain(value), self.out, separators=(",", ":"))
         self.out.write("\n")
         self.out.flush()
 
     def say(self, text: str) -> None:
-        """A message, as mdadm gives them."""
+        """Print an informational message on stderr, unless `--quiet` was given."""
         if not self.quiet:
             self.error(text)
 
     def error(self, text: str) -> None:
-        """A message that --quiet does not hide."""
-        with suppress(OSError):  # there is no other place to tell it
+        """Print a message on stderr, even with `--quiet`."""
+        with suppress(OSError):  # A failure of stderr cannot be reported anywhere.
             self.err.write(f"{NAME}: {one_line(text)}\n")
             self.err.flush()
 
     def ask(self, reason: str, question: str) -> bool | None:
-        """Whether the answer is yes (util.c, ask); None if nobody is there to give one."""
+        """Print `reason` and ask a yes/no question, as mdadm does. Return None at end of input."""
         self.error(reason)
         for _ in range(ASKED_MAX):
             self._prompt(question)
@@ -68,17 +68,16 @@ class Output:
         return False
 
     def _prompt(self, text: str) -> None:
-        """At once: who is to answer has to see it."""
         with suppress(OSError):
             self.err.write(text)
             self.err.flush()
 
     def read_by_somebody(self) -> bool:
-        """False once the other end of a pipe is closed: then a stream has no reason to go on."""
+        """Return False once the reader of stdout has closed the pipe."""
         try:
             poll = select.poll()
             poll.register(self.out, select.POLLERR)
-        except (OSError, ValueError):  # no file at all
+        except (OSError, ValueError):  # The stream has no file descriptor.
             return True
         return not any(found & select.POLLERR for _, found in poll.poll(0))
 
@@ -87,7 +86,7 @@ class Output:
         return self.out.isatty()
 
     def paint(self, text: str, colour: str) -> str:
-        """In colour on a terminal, unless NO_COLOR is set (no-color.org) or it is a dumb one."""
+        """Colour `text` if stdout is a capable terminal and NO_COLOR (no-color.org) is unset."""
         plain_wanted = os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb"
         if plain_wanted or not self.terminal:
             return text
@@ -95,8 +94,8 @@ class Output:
 
 
 def ready_streams() -> None:
-    """What was closed (`2>&-`) leads nowhere: else the next file that is opened takes its place.
-    What a stream cannot show is escaped: a name from a disk must not end in a traceback."""
+    """Open closed standard streams on /dev/null, so that no later file takes their descriptors.
+    Also escape unencodable output, so that a name read from a disk cannot cause a traceback."""
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:
             nowhere = os.open(os.devnull, os.O_RDWR)
@@ -111,18 +110,18 @@ def ready_streams() -> None:
 
 
 def nobody_reads() -> None:
-    """The pipe is closed: stdout leads nowhere from here on, or python complains at its end."""
+    """Redirect stdout to /dev/null after a broken pipe, so that the flush at exit cannot fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
 def one_line(text: str) -> str:
-    """What fits a message: no line ends, nothing a terminal would act on."""
+    """Join the lines of `text` and escape terminal control characters."""
     joined = "; ".join(line.strip() for line in text.splitlines() if line.strip())
     return printable(joined)
 
 
 def duration(ms: int) -> str:
-    """``250 ms``, ``12.5 s``, ``3 min``, ``2.0 h``."""
+    """Format a duration, such as "250 ms", "12.5 s", "3 min" or "2.0 h"."""
     if ms < 1000:
         return f"{ms} ms"
     if ms < 120_000:
@@ -133,7 +132,7 @@ def duration(ms: int) -> str:
 
 
 def device_of(name: str) -> str:
-    """The device of an array as mdadm names it: /dev/md0 for 0, unless that is another array."""
+    """Return the array's path. Array "0" is /dev/md0, unless another array uses that device."""
     link, device = link_of(name), f"/dev/md{name}"
     if not is_number(name):
         return link
@@ -142,7 +141,7 @@ def device_of(name: str) -> str:
 
 
 def link_of(name: str) -> str:
-    """The array's link in /dev/md (mdadm print_escape); a UUID stays as it is."""
+    """Return the array's /dev/md link, escaped as in mdadm. A UUID is returned unchanged."""
     if len(name) > NAME_MAX:
         return name
     return "/dev/md/" + name.replace(" ", "_").replace("\t", "_").replace("/", "-")

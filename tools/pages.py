@@ -1,6 +1,6 @@
-"""What is made of the table of options: MDADM.md, completions, the option part of mdcadm(8).
+"""Generators of MDADM.md, the shell completions and mdcadm(8) from the option table.
 
-``make generated`` writes them; a test fails if what is committed is not what this makes.
+`make generated` writes the files. A test fails if the committed copies are out of date.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _OWN_HEAD: Final = """
 
 
 def files() -> dict[str, str]:
-    """Paths from the top of the repository, and what is in them."""
+    """Return the content of each generated file, by its path relative to the repository root."""
     return {
         "docs/reference/MDADM.md": mdadm_table(),
         "docs/man/mdcadm.8": _man_page(),
@@ -192,7 +192,7 @@ def _fish() -> str:
 
 
 def _bare(text: str) -> str:
-    """Without what a shell, or zsh's _arguments, would act on."""
+    """Remove or replace the characters that are special to a shell or to zsh's _arguments."""
     return "".join(" -" if char == ":" else char for char in text if char not in "'[]\\")
 
 
@@ -211,7 +211,7 @@ EXAMPLES: Final = (
     ("In scripts",
      "mdcadm --detail --json /dev/md/data", "mdcadm --detail --test /dev/md/data"),
 )  # fmt: skip
-"""Each with its commands; tests parse them."""
+"""The man page's examples, each a title followed by commands. Tests parse the commands."""
 
 
 def _man_page() -> str:

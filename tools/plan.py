@@ -1,4 +1,4 @@
-"""The text of a dry run: one sentence, or with --verbose the steps of each node."""
+"""Text output of `--dry-run`: a summary sentence, and each node's steps with `--verbose`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _STEPS: Final = {Verb.ATTACH: "add", Verb.READD: "re-add"}
 
 
 def action(verb: Verb, **what: str) -> str:
-    """ "stop /dev/md/data"."""
+    """Describe a request as a verb phrase, such as "stop /dev/md/data"."""
     if "array" in what:
         what["array"] = device_of(what["array"])
     return _ACTIONS[verb].format(**what) if verb in _ACTIONS else " ".join([verb, *what.values()])
@@ -48,7 +48,7 @@ def member_action(verb: Verb, device: str, by: str = "") -> str:
 
 
 def summary(data: object, actions: Sequence[str]) -> str:
-    """ "Would fail b, add d and recover 251 MiB"."""
+    """Summarise a plan, as in "Would fail b, add d and recover 251 MiB", and list its risks."""
     plan = build(PlanData, data, "answer to a dry run", strict=False)
     if _does_nothing(plan):
         return "Would change nothing.\n"
@@ -64,7 +64,7 @@ def _does_nothing(plan: PlanData) -> bool:
 
 
 def text(data: object, said: str) -> str:
-    """said: what mdadm says when it is done."""
+    """Format the detailed plan. `said` is the message that the real command prints on success."""
     plan = build(PlanData, data, "answer to a dry run", strict=False)
     lines = [f"dry run, nothing is changed: {said.rstrip('.')}"]
     lines += [_line("waits", why) for why in plan.waits]

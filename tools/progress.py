@@ -1,4 +1,4 @@
-"""How ``--wait`` shows a pass: a bar on a terminal, plain lines in a pipe."""
+"""Sync progress for `--wait`: a bar on a terminal, or plain lines in a pipe."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 
 
 REFRESH_HZ = 2
-"""It is sent anew each time, whether it has moved or not."""
+"""Redraws per second. The rate is low because rich resends the bar even if it has not changed."""
 
 
 class Progress(Protocol):
-    """Shows how far a pass is; ``close`` leaves the terminal as it was."""
+    """A display of sync progress. `close` restores the terminal."""
 
     def show(self, sync: SyncInfo | None, text: str) -> None: ...
 
@@ -27,7 +27,7 @@ class Progress(Protocol):
 
 
 class Lines:
-    """One line when the reason changes, and for each tenth that is done."""
+    """Prints a line for every 10% of progress and whenever the state or wait reason changes."""
 
     STEP_PERCENT = 10
 
@@ -47,14 +47,14 @@ class Lines:
         self._output.say(f"{self._device}: {': '.join(filter(None, words)) or 'waiting'}")
 
     def close(self) -> None:
-        """Nothing to put back."""
+        """Do nothing, since plain lines leave no terminal state to restore."""
 
 
 class Bar:
-    """A bar that moves (rich), on stderr so that stdout stays what was asked for."""
+    """A progress bar, drawn on stderr to keep stdout free for the command's output."""
 
     def __init__(self, device: str) -> None:
-        from rich.console import Console  # noqa: PLC0415  slow to import, only for this
+        from rich.console import Console  # noqa: PLC0415  slow to import
         from rich.progress import BarColumn, Progress, TextColumn  # noqa: PLC0415
 
         self._device = device
@@ -87,7 +87,7 @@ class Bar:
 
 
 def make_progress(device: str, output: Output) -> Progress:
-    """A bar where both ends are a terminal that can draw one; lines elsewhere and with --quiet."""
+    """Return a bar if stdout and stderr are capable terminals and `--quiet` is off, else lines."""
     drawn = output.terminal and output.err.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if drawn and not output.quiet:
         return Bar(device)
@@ -95,7 +95,7 @@ def make_progress(device: str, output: Output) -> Progress:
 
 
 def _reason(sync: SyncInfo | None, text: str) -> str:
-    """Why nothing is copied; what keeps a pass that runs is over in a moment."""
+    """Return why the sync is waiting. A running sync's waits are too brief to show."""
     return "" if sync is not None and sync.state == "running" else text
 
 

@@ -1,9 +1,9 @@
-"""``mdcadm --query`` and ``--examine-badblocks``: short answers about a device.
+"""`mdcadm --query` and `mdcadm --examine-badblocks`.
 
-A daemon is asked about what is no device here, which may be an array of the cluster, and about
-members of a cluster: which array is active, and with which devices, no kernel knows of all.
+`--query` asks the daemon about names that are not local devices, which may be cluster arrays. It
+also asks about cluster members, because the local kernel cannot know whether other nodes use them.
 
-Source: mdadm 4.2, Query.c and super1.c (examine_badblocks_super1).
+The output follows mdadm 4.2, Query.c and super1.c (examine_badblocks_super1).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _SYSFS: Final = Path("/sys/dev/block")
 
 
 def query(command: Command, output: Output) -> int:
-    """In a line or two: is it an md array, is it a member; exit code 1 if it cannot be opened."""
+    """Print whether each device is an md array or a member. Return 1 if one cannot be opened."""
     code, documents = 0, []
     for path in command.devices:
         try:
@@ -60,7 +60,7 @@ def query(command: Command, output: Output) -> int:
 
 
 def _of_cluster(word: str, command: Command) -> tuple[dict[str, object] | None, str] | None:
-    """Of an array of the cluster that is no device here: as :func:`_array`, and what to print."""
+    """Return the JSON data and text for a cluster array, or None if the daemon knows none."""
     from mdcluster.control.arrays import ArrayWord, MemberWord  # noqa: PLC0415
 
     try:
@@ -84,7 +84,7 @@ def _of_cluster(word: str, command: Command) -> tuple[dict[str, object] | None, 
 
 
 def _detail(name: str, command: Command) -> ArrayDetail:
-    """MdclusterError if no daemon answers, or if it knows no such array."""
+    """Fetch an array's details. Raise MdclusterError if the daemon or the array is missing."""
     from mdcluster.control.arrays import ArrayDetail  # noqa: PLC0415
     from mdcluster.control.client import Client, socket_path  # noqa: PLC0415
     from mdcluster.control.verbs import ArrayArgs, Verb  # noqa: PLC0415
@@ -94,7 +94,7 @@ def _detail(name: str, command: Command) -> ArrayDetail:
 
 
 def _superblock(path: str, output: Output) -> Superblock | None:
-    """That of a member, one with a wrong checksum too; other metadata of md are told."""
+    """Return the superblock, even with a wrong checksum. Report unsupported metadata versions."""
     member = scan.read_member(path, with_rings=False)
     found = shown(member)
     if found is not None:
@@ -106,7 +106,7 @@ def _superblock(path: str, output: Output) -> Superblock | None:
 
 
 def _number_of(path: str) -> str | None:
-    """`major:minor` of a block device, None for a file. OSError if it cannot be opened."""
+    """Return "major:minor", or None for a regular file. Raise OSError if it cannot be opened."""
     os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     status = os.stat(path)
     if not stat.S_ISBLK(status.st_mode):
@@ -115,7 +115,7 @@ def _number_of(path: str) -> str | None:
 
 
 def _array(number: str | None) -> dict[str, object] | None:
-    """Level, devices, spares and size of an active md array; None for anything else."""
+    """Read an active md array's level, device counts and size. Return None for other devices."""
     if number is None:
         return None
     md = _SYSFS / number / "md"
@@ -133,7 +133,7 @@ def _array(number: str | None) -> dict[str, object] | None:
 
 
 def _user_of(number: str | None) -> str | None:
-    """The array that has this device as a member on this host, by its path."""
+    """Return the path of the md array that holds this device, directly or through an error gate."""
     holders = sorted((_SYSFS / number).glob("holders/*")) if number else []
     for holder in holders:
         if holder.name.startswith("md"):
@@ -146,9 +146,10 @@ def _user_of(number: str | None) -> str | None:
 def _use_of(
     path: str, one: Superblock | None, number: str | None, command: Command
 ) -> tuple[str, str | None]:
-    """mdadm's word for what a member does now, and the active array that it is of.
+    """Return mdadm's word for the member's activity, and the path of the array that uses it.
 
-    Of a member of a cluster that cannot be asked it is not known here: others may be using it.
+    Without an answer from the daemon, a cluster member that is unused here is "undetected",
+    because other nodes may be using it.
     """
     if one is not None and one.guarded:
         with suppress(MdclusterError):
@@ -163,7 +164,7 @@ def _use_of(
 
 
 def _same(one: str, other: str) -> bool:
-    """Whether both paths lead to one device; a member may have none here."""
+    """Return whether both paths name the same device. A missing path matches nothing."""
     try:
         return os.path.samefile(one, other)
     except OSError:
@@ -214,7 +215,7 @@ def _query_data(
 
 
 def badblocks(command: Command, output: Output) -> int:
-    """The bad block log of each member; exit code 1 for a device that is none."""
+    """Print each member's bad block log. Return 1 if a device is unreadable or not a member."""
     code, documents = 0, []
     for path in command.devices:
         try:

@@ -1,4 +1,4 @@
-"""``mdcadm --init-quorum-disk``; it needs no daemon."""
+"""`mdcadm --init-quorum-disk`, which works without a daemon."""
 
 from mdcluster.errors import MdclusterError
 from mdcluster.tools.cli.command import Command

@@ -1,4 +1,4 @@
-"""Waiting for arrays at boot: ``mdcadm --wait-ready`` and ``--activate --timeout``."""
+"""Waiting for arrays at boot: `mdcadm --wait-ready` and `--activate --timeout`."""
 
 import os
 import re
@@ -25,7 +25,7 @@ from mdcluster.tools.output import Output, link_of, one_line
 DEFAULT_TIMEOUT = "90"
 POLL_S = 0.5
 EXPLAIN_S = 2.0
-"""Asking why involves every node, so it is done less often."""
+"""Interval between `--why` queries. They involve every node, so they are rarer than polls."""
 REPLY_S = 5.0
 RETRY_S = 2.0
 _PASSING = (Code.NO_WRITER, Code.BUSY, Code.PREPARE_FAILED, Code.UNAVAILABLE, Code.OUTCOME_UNKNOWN)
@@ -35,7 +35,7 @@ _CLUSTER_WIDE = (Cause.WRITER, Cause.LEASE, Cause.REFUSED, Cause.VOTE, Cause.STA
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Exit code 0 once all arrays are ready, 1 at the timeout."""
+    """Run `--wait-ready`. Return 0 once all arrays are ready, or 1 at the timeout."""
     timeout = command.given.get("timeout", DEFAULT_TIMEOUT)
     timeout_s = _seconds(timeout)
     notifier = SystemdNotifier()
@@ -66,9 +66,9 @@ def run(command: Command, path: str, output: Output) -> int:
 
 
 def local_device(array: ArrayDetail) -> str:
-    """The array's NBD URI or block device on this host; '' if it does not run here.
+    """Return the array's NBD URI or block device on this host, or "" if it does not run here.
 
-    `array.running` cannot tell: a node stays listed until the cluster notices its reboot.
+    `array.running` is unreliable here: a rebooted node stays listed until the cluster notices.
     """
     if array.nbd_uri:
         return array.nbd_uri
@@ -77,7 +77,8 @@ def local_device(array: ArrayDetail) -> str:
         with suppress(OSError):
             ours = (md / "metadata_version").read_text() == "external:mdcluster\n"
             active = (md / "array_state").read_text() not in ("clear\n", "inactive\n")
-            if ours and active and int((md.parent / "size").read_text()):  # 0: only for a sync
+            # An array that was started only for a sync has size 0.
+            if ours and active and int((md.parent / "size").read_text()):
                 return f"/dev/{name}"
     return ""
 
@@ -89,7 +90,7 @@ def _seconds(text: str) -> float:
 
 
 def activate(command: Command, path: str, output: Output) -> int:
-    """`--activate --timeout`: for the boot, when the daemon or the quorum may still be missing."""
+    """Run `--activate --timeout`, retrying while the daemon or the quorum is missing at boot."""
     deadline_s = time.monotonic() + _seconds(command.given["timeout"])
     notifier, shown, results = SystemdNotifier(), set[str](), list[dict[str, str]]()
 

@@ -1,4 +1,4 @@
-"""What ``mdcadm`` reports: each command that only looks, with mdadm's exit codes."""
+"""The read-only commands of `mdcadm` that query the daemon, with mdadm's exit codes."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from mdcluster.tools.cli.command import Command, Step
 from mdcluster.tools.output import Output, device_of
 
 TEST_ERROR = 4
-"""--detail --test: the array could not be looked at."""
+"""Exit code of `--test` and `--doctor` when the query itself fails."""
 WAIT_ERROR = 2
-"""--wait: the array could not be looked at."""
+"""Exit code of `--wait` and `--wait-clean` when the array cannot be queried."""
 
 
 def detail(command: Command, client: Client, output: Output) -> int:
-    """--detail of all devices; exit codes are or-ed, as in mdadm."""
-    from mdcluster.tools import detail as printer  # noqa: PLC0415  each report loads its own printer only
+    """Run `--detail` on each array. As in mdadm, the exit codes are ORed."""
+    from mdcluster.tools import detail as printer  # noqa: PLC0415  imported late for a fast start
 
     code, found = 0, []
     words = {step.device: step.word for step in command.steps if step.word.startswith("/dev/")}
@@ -49,7 +49,7 @@ def detail(command: Command, client: Client, output: Output) -> int:
 
 
 def _names(steps: tuple[Step, ...], client: Client, *, stopped: bool = False) -> list[str]:
-    """The arrays named, or all where none is (--scan): but for stopped ones, as with mdadm."""
+    """Return the named arrays, or all active arrays for `--scan`. `stopped` adds inactive ones."""
     if steps[0].device:
         return [step.device for step in steps]
     found = client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
@@ -57,7 +57,7 @@ def _names(steps: tuple[Step, ...], client: Client, *, stopped: bool = False) ->
 
 
 def _known_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
-    """The names of arrays given by name or UUID; RefusedError for one that there is not."""
+    """Resolve array names or UUIDs to names. Raise RefusedError for an unknown array."""
     known = client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
     names = {array.uuid: array.name for array in known} | {a.name: a.name for a in known}
     for name in given:
@@ -67,7 +67,6 @@ def _known_names(given: tuple[str, ...], client: Client) -> frozenset[str]:
 
 
 def mdstat(command: Command, client: Client, output: Output) -> int:
-    """--mdstat."""
     from mdcluster.control import mdstat as printer  # noqa: PLC0415
 
     data = client.ask(Verb.MDSTAT, NoArgs(), MdstatData)
@@ -79,7 +78,6 @@ def mdstat(command: Command, client: Client, output: Output) -> int:
 
 
 def cluster(command: Command, client: Client, output: Output) -> int:
-    """--cluster."""
     from mdcluster.control.status import ClusterStatus  # noqa: PLC0415
     from mdcluster.tools.cluster import cluster_text  # noqa: PLC0415
     from mdcluster.tools.health import problems  # noqa: PLC0415
@@ -98,11 +96,10 @@ def cluster(command: Command, client: Client, output: Output) -> int:
 
 
 _OF_EVERYTHING = ("writer", "refused", "lease", "md_hangs", "state_directory")
-"""Causes for which every array waits."""
+"""Wait causes that affect every array, so `--why ARRAY` always shows them."""
 
 
 def why(command: Command, client: Client, output: Output) -> int:
-    """--why."""
     from mdcluster.control.status import WhyData  # noqa: PLC0415
     from mdcluster.tools.cluster import why_text  # noqa: PLC0415
 
@@ -120,7 +117,7 @@ def why(command: Command, client: Client, output: Output) -> int:
 
 
 def wait(command: Command, client: Client, output: Output) -> int:
-    """--wait: 0 if it waited for each, 1 if there was nothing to wait for, 2 on an error."""
+    """Run `--wait`. Return 0 after waiting, 1 if an array had no sync, or 2 on an error."""
     code, results = 0, []
     for name in _names(command.steps, client):
         try:
@@ -156,9 +153,9 @@ def wait_for_sync(name: str, client: Client, output: Output) -> bool:
 
 
 def wait_clean(command: Command, client: Client, output: Output) -> int:
-    """--wait-clean: nothing to wait for, as with mdadm's native metadata; 2 for no such array.
+    """Run `--wait-clean`, which returns at once. Return 2 for an unknown array.
 
-    No superblock of the cluster says that something is being written: bitmaps do.
+    There is nothing to wait for, because bitmaps, not superblocks, track writes in flight.
     """
     arrays = client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
     known = {word for array in arrays for word in (array.name, array.uuid)}
@@ -172,8 +169,7 @@ def wait_clean(command: Command, client: Client, output: Output) -> int:
 
 
 def check_timing(command: Command, output: Output) -> int:
-    """--check-timing: the proof for this node's settings and how silent nodes are fenced; exit
-    code 1 if it does not hold."""
+    """Print the safety proof for this node's timing and fencing. Return 1 if a rule is violated."""
     from mdcluster.config.settings import SETTINGS_FILE, load_settings  # noqa: PLC0415
     from mdcluster.core.timing import proof, violations  # noqa: PLC0415
     from mdcluster.fence.build import described  # noqa: PLC0415
@@ -203,7 +199,6 @@ def check_timing(command: Command, output: Output) -> int:
 
 
 def history(command: Command, client: Client, output: Output) -> int:
-    """--history."""
     from mdcluster.tools import history as printer  # noqa: PLC0415
 
     found = printer.fetch(client)
@@ -228,7 +223,7 @@ REPORTS = {
 
 
 def error_code(command: Command) -> int:
-    """The exit code where nothing could be asked at all."""
+    """Return the exit code for a command that failed as a whole, for example without a daemon."""
     actions = {step.action for step in command.steps}
     if "doctor" in actions or (command.has("test") and actions & {"detail", "cluster"}):
         return TEST_ERROR

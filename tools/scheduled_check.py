@@ -1,7 +1,7 @@
-"""``mdcadm --scheduled-check``: check the arrays that are due, one at a time.
+"""`mdcadm --scheduled-check`: periodic checks of the arrays, one array at a time.
 
-Every node's timer runs it, and only the writer's acts. The time of the last check is committed
-state, so a later writer does not repeat the work.
+A timer runs the command on every node, but it acts only on the writer. The time of the last check
+is part of the committed state, so a later writer does not repeat the work.
 """
 
 import time
@@ -18,12 +18,12 @@ from mdcluster.tools.output import Output, device_of
 from mdcluster.tools.reports import wait_for_sync
 
 DEFAULT_DAYS = "25"
-"""With a weekly timer: every fourth week, even for an array whose turn comes three days late."""
+"""A weekly timer then checks every fourth week, even if the last check began three days late."""
 DAY_S = 86_400
 
 
 def run(command: Command, client: Client, output: Output) -> int:
-    """Exit code 1 if an array was due and could not be checked."""
+    """Check every array that is due. Return 1 if a check could not be completed."""
     days = values.count(command.given.get("older-than", DEFAULT_DAYS), "days", 0)
     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
     if not status.writer:
@@ -54,7 +54,7 @@ def _check(
 ) -> tuple[str, str]:
     while True:
         last = _detail(name, client).last_check
-        # abs: a date from a clock that was far ahead must not postpone checks for years
+        # abs() keeps a date from a clock that was far ahead from postponing checks for years.
         if last and abs(time.time() - last.started_s) < days * DAY_S:
             return "not_due", f"checked within the last {days} days"
         if dry_run:

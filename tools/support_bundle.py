@@ -27,7 +27,7 @@ FILES = (
 
 
 def run(command: Command, client: Client, output: Output) -> int:
-    """1 if a node is missing from the archive."""
+    """Write the archive. Return 1 if a node's files could not be collected."""
     if len(command.steps) != 1:
         raise UsageError("--report takes one file")
     path, missing = command.devices[0], dict[str, str]()
