@@ -1,7 +1,7 @@
-"""The bitmap slots of members: which chunks are dirty, by member and slot, and all in all.
+"""`mdcinspect bitmap`: dirty chunks per member and bitmap slot, and their union.
 
-Slots are read one by one and in bounds: up to 64 of 1 MiB on each member. On a running array md
-writes them all the time; a slot that changes while it is read says so.
+A member has up to 64 slots of 1 MiB, which are read one at a time to limit memory use. A running
+array updates its slots constantly, so a slot that changes between two reads is marked "changing".
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from mdcluster.tools.inspection.standing import Standing, problems_of, standing
 
 EXTENTS_PRINTED: Final = 16
 EXTENTS_MAX: Final = 1024
-"""In `--json`, of each slot: a bitmap of every other bit would otherwise give millions."""
+"""Extents listed per slot in `--json`. An alternating bit pattern would produce millions."""
 
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """One slot as it was read. steady: two reads in a row were equal."""
+    """The content of one bitmap slot. `steady` means that two consecutive reads were equal."""
 
     index: int
     bits: bytes
@@ -39,7 +39,7 @@ class Slot:
 
 
 def bitmaps(found: Scan) -> Report:
-    """The dirty chunks of each bitmap slot, by member, and their union over fresh members."""
+    """Report the dirty chunks of each member's slots, and their union over the in-sync members."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         _array_bitmaps(array, report)
@@ -47,10 +47,10 @@ def bitmaps(found: Scan) -> Report:
 
 
 def perhaps_unequal(array: ArrayMembers, judged: Standing, problems: list[MetadataError]) -> str:
-    """In words, how much may differ of a cluster's array that is in sync by its commits, or "".
+    """Describe how many chunks may differ although the commits say "in sync", or return "".
 
-    Where all hosts went down at once no commit says so. Their bits do, but those of hosts that
-    still run the array look the same. Without a second copy they tell only what a failed one lacks.
+    If all hosts crash at once, only their bitmaps show the crash, and these look like the bitmaps
+    of running hosts. Without redundancy, the bits only mark chunks that a failed member lacks.
     """
     top, names = array.freshest.superblock, _names_of(array, judged)
     if names is None or top is None or not top.guarded:
@@ -106,18 +106,18 @@ def _array_bitmaps(array: ArrayMembers, report: Report) -> None:
 
 
 class _Names:
-    """Whose slot is whose: by the newest commit, or else by the newest table of nodes."""
+    """The owners of the bitmap slots, from the newest commit or else the newest node table."""
 
     def __init__(self, header: Header, newest: Commit | None) -> None:
         self.header = header
         self._state = newest.array if newest is not None else None
 
     def uses(self, slot: int) -> bool:
-        """Whether its bits mean anything: by commits, only those of a slot that is somebody's."""
+        """Return whether the slot's bits count. A slot that the commit does not list is ignored."""
         return self._state is None or any(one.index == slot for one in self._state.slots)
 
     def of(self, slot: int) -> str:
-        """`-` if it is nobody's."""
+        """Return the name of the slot's owner, or "-" if the slot is free."""
         nodes = self.header.nodes
         if self._state is None:
             names = [node.name for node in nodes if node.bitmap_slot == slot]
@@ -131,7 +131,7 @@ class _Names:
 
 
 def _names_of(array: ArrayMembers, judged: Standing) -> _Names | None:
-    """None for an array without cluster areas."""
+    """Return the slot owners, or None if no member has a cluster area."""
     headers = [member.header for member in array.all_members if member.header is not None]
     if not headers:
         return None
@@ -144,7 +144,7 @@ def read_slots(
     problems: list[MetadataError],
     wanted: Callable[[int], bool] = lambda _: True,
 ) -> Iterator[Slot]:
-    """The slots that belong to a node by the node table, or have a bit set; errors as problems."""
+    """Yield the slots that have an owner or a set bit. Read errors are appended to `problems`."""
     owned = {node.bitmap_slot for node in header.nodes}
     area = header.area
     try:
@@ -160,7 +160,7 @@ def read_slots(
 def _read_slot(
     device: DeviceReader, at_bytes: int, size_bytes: int, problems: list[MetadataError]
 ) -> tuple[bytes, bytes] | None:
-    """Twice, if there is anything in it."""
+    """Return two consecutive reads of a slot, or None on an error. An empty slot is read once."""
     try:
         bits = bits_of(device.read(at_bytes, size_bytes))
         return bits, bits_of(device.read(at_bytes, size_bytes)) if any(bits) else bits

@@ -1,7 +1,7 @@
-"""The commits of an array as the cluster reads them, and what contradicts them on the members.
+"""Decoding of the commits on members, and consistency checks against them.
 
-The superblocks are a projection of the commits (docs/adr/0005), so each can be held against the
-commit whose (term, seq) it bears, by the very function that the writer makes it with.
+A superblock is derived from a commit (docs/adr/0005) and carries that commit's (term, seq). It is
+checked by deriving it again with `project`, the same function that the writer uses.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from mdcluster.metadata.scan import ArrayMembers
 from mdcluster.metadata.superblock import SUPER_OFFSET_BYTES, Superblock
 
 _OWN: Final = frozenset({"utime"})
-"""Not of the commit: when it was written."""
+"""Superblock fields that do not derive from the commit and are left out of comparisons."""
 
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """A record with its place; entry None: this program cannot read its state. problem: why there
-    can be no such array ('' if there can)."""
+    """A ring record and its location. `entry` is None if this version cannot decode the record.
+    `problem` says why the decoded array state is invalid, or is "" if it is valid."""
 
     where: Where
     record: Record
@@ -45,14 +45,13 @@ class Commit:
 
     @property
     def array(self) -> ArrayState | None:
-        """The state, if it is one of an array that can be: a right seal proves nothing, and others
-        reckon with it."""
+        """The array state, or None if it is invalid, which is possible despite a good checksum."""
         state = self.entry.state if self.entry is not None and not self.problem else None
         return state if isinstance(state, ArrayState) else None
 
 
 def commits_of(member: scan.Member) -> list[Commit]:
-    """All good records in the rings of one member."""
+    """Return all intact records in the member's rings."""
     if member.header is None:
         return []
     return [_commit(member, record) for ring in member.rings for record in ring.records]
@@ -80,18 +79,17 @@ def _entry(record: Record) -> Entry | None:
 
 
 def newest_commit(array: ArrayMembers) -> Commit | None:
-    """The newest of the array that any member shows, one whose state can be read before others."""
+    """Return the array's newest commit on any member, preferring a copy that can be decoded."""
     found = [commit for member in array.all_members for commit in commits_of(member)]
     found = [commit for commit in found if commit.record.lane == "array"]
     return max(found, key=lambda one: (one.record.at, one.array is not None), default=None)
 
 
-# --- findings -------------------------------------------------------------------------
+# --- consistency checks ---------------------------------------------------------------
 
 
 def unreadable(commits: Sequence[Commit]) -> Iterator[MetadataError]:
-    """States of another version, that say they are something else than their record, or that there
-    cannot be."""
+    """Report commits whose state is undecodable, invalid, or at odds with its ring record."""
     for commit in commits:
         record, entry = commit.record, commit.entry
         if entry is None:
@@ -111,7 +109,7 @@ def unreadable(commits: Sequence[Commit]) -> Iterator[MetadataError]:
 
 
 def forks(commits: Sequence[Commit]) -> Iterator[MetadataError]:
-    """One (term, seq), two states: there can be no such commits."""
+    """Report commits that have the same (term, seq) but different states."""
     first: dict[tuple[str, tuple[int, int]], Commit] = {}
     for commit in commits:
         other = first.setdefault((commit.record.key, commit.record.at), commit)
@@ -126,12 +124,12 @@ def forks(commits: Sequence[Commit]) -> Iterator[MetadataError]:
 
 
 def _state(commit: Commit) -> object:
-    """Without what is cut off where it does not fit a record."""
+    """Return the state to compare, ignoring entry fields that may be trimmed to fit a record."""
     return commit.record.payload if commit.entry is None else commit.entry.state
 
 
 def without_commit(member: scan.Member) -> Iterator[MetadataError]:
-    """A superblock that is newer than every commit on the member, which is written before it."""
+    """Report a superblock that is newer than the member's rings. The rings are written first."""
     one, header = member.superblock, member.header
     if one is None or header is None or not one.guarded:
         return
@@ -145,7 +143,7 @@ def without_commit(member: scan.Member) -> Iterator[MetadataError]:
 
 
 def behind_rings(member: scan.Member) -> Iterator[MetadataError]:
-    """A superblock older than a commit in the rings of its own member."""
+    """Report a superblock that is older than a commit in the same member's rings."""
     one = member.superblock
     if one is None or not one.guarded or member.newest_at <= (one.term, one.seq):
         return
@@ -157,7 +155,7 @@ def behind_rings(member: scan.Member) -> Iterator[MetadataError]:
 
 
 def unlike_commit(array: ArrayMembers) -> Iterator[MetadataError]:
-    """Superblocks that are not what their commit makes of them."""
+    """Report superblocks that differ from the superblock derived from their commit."""
     known: dict[tuple[int, int], ArrayState] = {}
     for member in array.all_members:
         for commit in commits_of(member):
@@ -192,19 +190,19 @@ def _unlike(path: str, one: Superblock, state: ArrayState) -> Iterator[MetadataE
 
 
 def differing_fields(one: Superblock, other: Superblock) -> list[str]:
-    """The names of what is not equal in two superblocks of one commit."""
+    """Return the names of the fields that differ, ignoring the update time."""
     names = [field.name for field in fields(Superblock) if field.name not in _OWN]
     return [name for name in names if getattr(one, name) != getattr(other, name)]
 
 
 def state_of(member: scan.Member, newest: Commit | None) -> Member | None:
-    """What the newest commit says of a member; None if there is none, or it does not know it."""
+    """Return the member's state in `newest`, or None if no commit lists the member."""
     state = newest.array if newest is not None else None
     return None if state is None else state.member(DeviceId(str(member.device_uuid)))
 
 
 def missing_members(array: ArrayMembers, newest: Commit | None) -> list[Member]:
-    """Those that the newest commit uses and that were not given."""
+    """Return the members that the newest commit uses but the command line did not name."""
     state = newest.array if newest is not None else None
     here = {str(member.device_uuid) for member in array.all_members}
     return [m for m in (state.writable if state is not None else ()) if m.device not in here]

@@ -1,4 +1,4 @@
-"""``mdcinspect compare``: members of one array side by side, what differs, who wins and why."""
+"""`mdcinspect compare`: differences between an array's members, and a verdict on each member."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from mdcluster.tools.inspection.report import (
 from mdcluster.tools.inspection.standing import Standing, Verdict, problems_of, standing
 
 _OF_EACH: Final = frozenset({"device_uuid", "device_number", "device_role", "role", "checksum"})
-"""Of a superblock: what is meant to differ from member to member."""
+"""Superblock fields that are expected to differ between members."""
 
 
 def compare(found: Scan) -> Report:
-    """One table of verdicts and one of differences for each array; more than one is a problem."""
+    """Report verdicts and differences per array. Members of several arrays count as a problem."""
     report = Report(problems=problems_of(found))
     for array in found.arrays:
         judged, differing = standing(array), differences(array)
@@ -40,11 +40,8 @@ def compare(found: Scan) -> Report:
     return report
 
 
-# --- what differs ---------------------------------------------------------------------
-
-
 def differences(array: ArrayMembers) -> dict[str, list[object]]:
-    """By field: the value on each member in order, for fields that are not equal on all."""
+    """Map each field that differs to its values, in the order of `array.members`."""
     facts = [_facts(member) for member in array.members]
     names = dict.fromkeys(name for one in facts for name in one)
     table = {name: [one.get(name) for one in facts] for name in names}
@@ -71,7 +68,7 @@ def _facts(member: Member) -> dict[str, object]:
     return facts | {"device_size_bytes": member.size_bytes}
 
 
-# --- output ---------------------------------------------------------------------------
+# --- tables and JSON output -----------------------------------------------------------
 
 
 def _verdict_section(array: ArrayMembers, judged: Standing) -> Section:

@@ -1,4 +1,4 @@
-"""``mdcinspect extract``: the data of a cluster's array, copied from its members to a new file."""
+"""`mdcinspect extract`: copying a cluster array's data from its members to a new image file."""
 
 import os
 from collections.abc import Iterator, Mapping
@@ -21,17 +21,17 @@ STEP_SECTORS: Final = 8192
 
 
 class ExtractError(MdclusterError):
-    """No image was made."""
+    """The extraction failed and left no image."""
 
 
 class UnreadableSectorsError(MetadataError):
-    """The image was made, but lacks the sectors that no member could supply."""
+    """The image was written, but lacks sectors that no member could supply."""
 
     kind = "unreadable-sectors"
 
 
 def extract(found: Scan, output: str) -> Report:
-    """Write the image; an unfinished one is removed. Raises MdclusterError."""
+    """Write the image to `output`. On failure, remove it and raise MdclusterError."""
     state, paths = _sources(found)
     size_bytes = shown_array_sectors(state) * SECTOR
     try:
@@ -41,7 +41,7 @@ def extract(found: Scan, output: str) -> Report:
     try:
         with image:
             for offset_bytes, data in _data(state, paths):
-                if data != bytes(len(data)):  # zeros stay holes
+                if data != bytes(len(data)):  # Skip zeros to keep the image sparse.
                     image.seek(offset_bytes)
                     image.write(data)
             image.truncate(size_bytes)
@@ -64,7 +64,7 @@ def extract(found: Scan, output: str) -> Report:
 
 
 def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
-    """The array as the newest commit on these members has it, and the paths of those in sync."""
+    """Return the newest committed state, and the paths of its in-sync members by device UUID."""
     for member in found.others:
         raise ExtractError(str(member.problems[0]) if member.problems else member.path)
     if len(found.arrays) != 1:
@@ -84,7 +84,7 @@ def _sources(found: Scan) -> tuple[ArrayState, dict[str, str]]:
 
 
 def _data(state: ArrayState, paths: Mapping[str, str]) -> Iterator[tuple[int, bytes]]:
-    """From the first copy that is there, as md reads while copies may differ."""
+    """Yield (byte offset, data) from the first available copy, as md reads during a resync."""
     geometry, end = geometry_of(state), shown_array_sectors(state)
     with ExitStack() as stack:
         sources = {

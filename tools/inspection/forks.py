@@ -1,4 +1,4 @@
-"""Forks among the members of a cluster's array, by the commits on them."""
+"""Detection of forked arrays from the commits on their members."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -17,7 +17,7 @@ ADVICE: Final = (
 
 
 def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
-    """By path, the members of each half. members: of one array, read with their rings."""
+    """Map each path in a fork to its error. `members` are of one array and include their rings."""
     commits = [(member, commit) for member in members if (commit := last_commit(member))]
     if not commits:
         return {}
@@ -40,7 +40,7 @@ def forks_of(members: Sequence[Member]) -> dict[str, ForkedError]:
 
 
 def forks_among(members: Sequence[Member]) -> Iterator[ForkedError]:
-    """Of members of any arrays. Their rings are read only where superblocks disagree on roles."""
+    """Yield the forks among members of any arrays. Rings are read only if role tables differ."""
     arrays: dict[object, list[Member]] = {}
     for member in members:
         if member.superblock is not None and member.superblock.guarded:

@@ -1,4 +1,4 @@
-"""The payload of a commit: bounded, and fit for JSON. One of another version is shown as well."""
+"""Size-limited decoding of commit payloads for display, including payloads of other versions."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ Plain = None | bool | int | float | str | list["Plain"] | dict[str, "Plain"]
 
 
 def committed_state(payload: bytes, where: Where) -> Plain:
-    """The state that was committed, by the names of its fields; as it stands if this version does
-    not know it. Raises DamagedError."""
+    """Decode the state with field names, or as raw msgpack if its format is unknown.
+    Raise DamagedError if both fail."""
     try:
         return _plain(plain(ENTRY_CODEC.decode_as(Entry, payload).state), DEPTH_MAX)
     except (MdclusterError, ValueError):
@@ -30,7 +30,7 @@ def committed_state(payload: bytes, where: Where) -> Plain:
 
 
 def decode_payload(payload: bytes, where: Where) -> Plain:
-    """The msgpack value in `payload`, bytes as hex strings. Raises DamagedError."""
+    """Decode raw msgpack, turning bytes into hex strings. Raise DamagedError if it is invalid."""
     try:
         value = msgpack.unpackb(
             payload,
@@ -52,7 +52,7 @@ def decode_payload(payload: bytes, where: Where) -> Plain:
 
 
 def _plain(value: object, depth: int) -> Plain:
-    """`value` as JSON has it. Raises ValueError if nested too deep."""
+    """Convert `value` to JSON types. Raise ValueError if it is nested deeper than `depth`."""
     if depth == 0:
         raise ValueError(f"nested deeper than {DEPTH_MAX}")
     if isinstance(value, bytes):
@@ -73,7 +73,7 @@ def _key(key: object) -> str:
 
 
 def outline(value: Plain, indent: str = "") -> list[str]:
-    """`value` as indented lines, one for each scalar."""
+    """Format `value` as indented lines, with one scalar per line."""
     if isinstance(value, dict):
         pairs = [(f"{key}:", item) for key, item in value.items()]
     elif isinstance(value, list):
@@ -91,7 +91,7 @@ def outline(value: Plain, indent: str = "") -> list[str]:
 
 
 def _scalar(value: Plain) -> str:
-    """One line, with nothing in it that a terminal would act on."""
+    """Format a scalar on one line, escaping control characters."""
     if isinstance(value, bool) or value is None:
         return {True: "yes", False: "no", None: "-"}[value]
     text = str(value)

@@ -1,9 +1,8 @@
-"""What the voters have left on the disks of an array: who they are, and what each committed last.
+"""`mdcinspect quorum-disk` for array members: the voters, their newest commits, and nonces.
 
-It is no quorum disk in the sense of a vote: promises, votes and leases stand in the voters' state
-directories alone. The disks tell a cold start, or a person, which voters there are by the newest
-header, in which life each ran the array, and which commits each wrote to its own ring; and they
-hold the nonce by which a device is proved before it has a superblock.
+Members cast no votes and store no votes or leases. `witness.py` handles real quorum disks.
+A member's header lists the voters and the incarnation in which each ran the array, and each voter
+writes its commits to its own ring. A nonce identifies a new device until it has a superblock.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from mdcluster.tools.inspection.report import Report, Section, array_title, no_a
 
 
 def quorum(found: Scan) -> Report:
-    """Voters, lives and newest commits of each array, and the nonce on each device."""
+    """Report each array's voters, incarnations and newest commits, and each device's nonce."""
     report = Report(problems=list(found.problems))
     nonces = _nonces(found, report.problems)
     for array in found.arrays:
@@ -68,7 +67,7 @@ def _name_of(record: Record, header: Header) -> str:
 
 
 def _holders(array: ArrayMembers, record: Record) -> list[str]:
-    """The members in whose rings this very commit stands, wherever in them."""
+    """Return the paths of the members that have this exact commit in any ring."""
     wanted = (record.key, record.at, record.payload)
     return [
         member.path
@@ -103,7 +102,7 @@ def _has_ring(node: NodeEntry, header: Header) -> bool:
 
 
 def _commits_of(array: ArrayMembers, node: NodeEntry) -> list[Record]:
-    """The array's commits in the node's ring on any member, its own only."""
+    """Return the array commits that `node` itself wrote to its ring, from all members."""
     return [
         record
         for member in array.all_members
@@ -128,7 +127,7 @@ def _array_data(array: ArrayMembers, header: Header, nonces: dict[str, Nonce]) -
 
 
 def _unborn_data(uuid: str, nonces: dict[str, Nonce]) -> dict[str, object]:
-    """An array of which only nonces tell: it is being created, or was not after all."""
+    """Describe an array known only from nonces, whose creation is unfinished or was abandoned."""
     return {
         "array_uuid": uuid,
         "cluster_name": None,
@@ -173,14 +172,13 @@ def _voter_data(array: ArrayMembers, header: Header, node: NodeEntry) -> dict[st
 
 
 def _nonces(found: Scan, problems: list[MetadataError]) -> dict[str, Nonce]:
-    """The nonce of each device that has one."""
     members = [*found.others, *(member for array in found.arrays for member in array.all_members)]
     nonces = {member.path: read_nonce(member, problems) for member in members}
     return {path: nonce for path, nonce in nonces.items() if nonce is not None}
 
 
 def read_nonce(member: Member, problems: list[MetadataError]) -> Nonce | None:
-    """The nonce on a device, None if there is none or it is damaged (which is a problem)."""
+    """Return the device's nonce, or None. A damaged nonce is also appended to `problems`."""
     if member.size_bytes < NONCE_OFFSET_BYTES + BLOCK:
         return None
     try:

@@ -1,4 +1,4 @@
-"""A report of mdcinspect: sections for people, data for `--json`, problems for its exit code."""
+"""The report structure of `mdcinspect`, and text that several views share."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ from mdcluster.tools.inspection.standing import CUT_SHORT, Absent
 
 @dataclass(frozen=True, slots=True)
 class Section:
-    """A title with lines of text below it, then a table if it has columns.
-
-    Whoever prints it escapes what a terminal would act on.
-    """
+    """A title, lines of text and an optional table. The printer escapes control characters."""
 
     title: str
     lines: tuple[str, ...] = ()
@@ -26,7 +23,7 @@ class Section:
 
 @dataclass(slots=True)
 class Report:
-    """Filled by one view."""
+    """One view's result: `sections` for text, `data` for JSON, `problems` for the exit code."""
 
     sections: list[Section] = field(default_factory=list)
     data: list[dict[str, object]] = field(default_factory=list)
@@ -35,14 +32,14 @@ class Report:
 
 
 def array_title(array: ArrayMembers) -> str:
-    """`Array UUID NAME:`, the name as the freshest member has it."""
+    """Format "Array UUID NAME:", with the name from the newest superblock."""
     superblock = array.freshest.superblock
     name = superblock.set_name if superblock else ""
     return f"Array {md_uuid(array.set_uuid)} {name}".rstrip() + ":"
 
 
 def what_it_is(member: Member) -> str:
-    """A device that is among the members of no array here."""
+    """Describe a device that the scan could not assign to any array."""
     if member.array_uuid is None:
         return "not a member of an array"
     uuid = md_uuid(member.array_uuid)
@@ -56,7 +53,7 @@ def number_or(value: int | None, none: str = "-") -> str:
 
 
 def absent_lines(members: Iterable[Absent]) -> Iterator[str]:
-    """Members that were not given."""
+    """Yield a warning line for each member that the command line did not name."""
     for one in members:
         role = f"role {one.role}" if one.role >= 0 else "no role"
         if one.device is None:
@@ -69,12 +66,11 @@ def absent_lines(members: Iterable[Absent]) -> Iterator[str]:
 
 
 def absent_data(members: Iterable[Absent]) -> list[dict[str, object]]:
-    """The same for `--json`."""
     return [{"device_uuid": m.device, "role": m.role, "state": m.state} for m in members]
 
 
 def no_area(member: Member) -> list[Section]:
-    """Of a sound member of a plain array, which has nothing of a cluster."""
+    """Return a note if the device is a member of a plain md array, which has no cluster area."""
     if member.superblock is None or member.superblock.guarded:
-        return []  # a problem says why
+        return []  # The scan has already reported why the cluster area is missing.
     return [Section(f"{member.path}: a member of a plain md array, without a cluster area")]

@@ -1,11 +1,10 @@
-"""What each member of an array is worth, and why: the one answer that all views of mdcinspect give.
+"""Verdicts on which members hold an array's current data, shared by all `mdcinspect` views.
 
-The rules are the daemon's. Of a cluster's array the newest commit on any member counts, whatever
-the superblocks say: it tells which members are in sync, and one that shows nothing as new is
-refused as an old copy (`members/area.py`, `core/leader/preparing.py`). Of a plain array the events
-count,
-as for mdadm and for `--adopt` (`metadata/scan.py`). Until a resync is done only the first member of
-those with the same data is read.
+The rules match the daemon's. For a cluster array, the newest commit on any member says which
+members are in sync, regardless of the superblocks. A member that lacks that commit is refused as
+an old copy (`members/area.py`, `core/leader/preparing.py`). For a plain array, the event counts
+decide, as in mdadm and `--adopt` (`metadata/scan.py`). While a resync is unfinished, only the
+first member of each mirror set is read.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ _MIRRORS: Final = frozenset({1, 10})
 
 
 class Verdict(NamedTuple):
-    """What a member is worth. wins: its data are read."""
+    """The assessment of one member. `wins` means that the array would read data from it."""
 
     wins: bool
     word: str
@@ -44,12 +43,12 @@ class Verdict(NamedTuple):
 
     @property
     def in_sync(self) -> bool:
-        """Whether it has the array's data, as far as a resync has come: its bitmaps count."""
+        """Whether the member is in sync, apart from an unfinished resync, so its bitmaps count."""
         return self.word in _IN_SYNC
 
 
 class Absent(NamedTuple):
-    """A member that was not given. device: None where only its role is known."""
+    """A member missing from the command line. `device` is None if only its role is known."""
 
     device: str | None
     role: int
@@ -58,8 +57,8 @@ class Absent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """rule: in words. newest: the commit that decides, None if the events do. verdicts: by path.
-    absent: who may know better than those given."""
+    """An array's verdicts, by member path. `rule` explains how they were reached. `newest` is the
+    deciding commit, or None if event counts decided. `absent` members may hold newer metadata."""
 
     rule: str
     newest: commits.Commit | None
@@ -69,7 +68,7 @@ class Standing:
 
 
 def standing(array: ArrayMembers) -> Standing:
-    """Judge the members of one array, as they were read with their rings."""
+    """Judge the members of one array. They must have been read with their rings."""
     newest = _deciding(array)
     if newest is None:
         return _by_events(array)
@@ -90,16 +89,16 @@ def standing(array: ArrayMembers) -> Standing:
 
 
 def problems_of(found: Scan) -> list[MetadataError]:
-    """What is wrong with the devices, and who is out of date."""
+    """Return the scan's problems, plus an error for each forked or outdated member."""
     outdated = [problem for array in found.arrays for problem in standing(array).problems]
     return [*found.problems, *outdated]
 
 
-# --- a cluster's array ----------------------------------------------------------------
+# --- cluster arrays, judged by commits ------------------------------------------------
 
 
 def _deciding(array: ArrayMembers) -> commits.Commit | None:
-    """The newest commit, if it is known, not only that some superblock bears its stamp."""
+    """Return the newest commit, or None if it is unreadable or a superblock is even newer."""
     newest, top = commits.newest_commit(array), array.freshest.superblock
     if newest is None or newest.array is None or top is None or not top.guarded:
         return None
@@ -107,7 +106,7 @@ def _deciding(array: ArrayMembers) -> commits.Commit | None:
 
 
 def _first_copies(newest: commits.Commit) -> frozenset[int] | None:
-    """The roles that are read while members may differ; None if they are equal."""
+    """Return the roles that are read during a resync, or None if no resync is needed."""
     state = newest.array
     assert state is not None
     if state.resync_sectors is None and not any(slot.dirty for slot in state.slots):
@@ -117,7 +116,7 @@ def _first_copies(newest: commits.Commit) -> frozenset[int] | None:
 
 
 def _read_of(level: int, layout: int, raid_disks: int, roles: frozenset[int]) -> frozenset[int]:
-    """Of each set of copies the first role there is."""
+    """Return the first available role of each mirror set."""
     if level not in _MIRRORS or not 0 < raid_disks <= MAX_DEVS:
         return roles
     orders = copy_orders(level, layout, raid_disks)
@@ -175,7 +174,7 @@ def _in_sync(
 
 
 def _outdated(members: Iterable[Member], verdicts: dict[str, Verdict]) -> Iterator[MetadataError]:
-    """Nobody is told to have a member copied over while the one with the data is damaged."""
+    """Report outdated members. Do not advise a re-add while an in-sync member is damaged."""
     damaged = any(verdict.word == "damaged" for verdict in verdicts.values())
     advice = (
         "keep it until the damaged member is repaired" if damaged else "re-add it to recover it"
@@ -191,7 +190,7 @@ def _outdated(members: Iterable[Member], verdicts: dict[str, Verdict]) -> Iterat
             yield ForeignError(where, verdict.why, "it may be wiped, or added again")
 
 
-# --- a plain one, or one whose commits cannot be read -----------------------------------
+# --- plain arrays and unreadable commits, judged by event counts ----------------------
 
 
 def _by_events(array: ArrayMembers) -> Standing:
@@ -208,7 +207,7 @@ def _by_events(array: ArrayMembers) -> Standing:
 
 
 def _active_elsewhere(array: ArrayMembers, top: Superblock) -> Iterator[Absent]:
-    """Who has a role by the freshest superblock; that one may be of a half that was left behind."""
+    """Yield the active roles whose members were not given. They may be newer than `top`."""
     here = {one.shown.dev_number for one in array.all_members if one.shown is not None}
     for number, role in enumerate(top.dev_roles):
         if role <= ROLE_MAX and number not in here:
@@ -254,7 +253,7 @@ def _by_superblock(array: ArrayMembers, member: Member, top: Superblock) -> Verd
 
 
 def _read_first(array: ArrayMembers, top: Superblock) -> frozenset[int]:
-    """While a resync is not done, by what is here."""
+    """Return the roles, among the given members, that md would read during a resync."""
     found = [member.superblock for member in array.usable]
     ready = [one for one in found if one is not None and not one.feature_map & FEATURE_RECOVERY]
     roles = frozenset(one.role for one in ready if one.role <= ROLE_MAX)

@@ -1,7 +1,7 @@
-"""``mdcinspect verify``: everything that can be held against something else, on each member.
+"""`mdcinspect verify`: consistency checks of all metadata on each member.
 
-Checksums, the order of commits, superblocks against headers and commits, bitmap slots against
-what they cover and whose they are, places that overlap, roles and UUIDs that stand twice.
+The checks cover checksums, the order of commits, superblocks against headers and commits, the
+bounds of bitmap slots, overlapping regions, and duplicate roles and UUIDs.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _AREA_HEADER_END: Final = AREA_OFFSET_BYTES + HEADER_COPIES * HEADER_BYTES
 
 @dataclass(slots=True)
 class Findings:
-    """What is wrong with one member, by the part of it. looked: parts that are there at all."""
+    """One member's problems, grouped by `PARTS`. `looked` holds the parts that were checked."""
 
     path: str
     looked: set[str] = field(default_factory=set)
@@ -55,7 +55,7 @@ class Findings:
         self.by_part.setdefault(part, []).extend(problems)
 
     def count(self, part: str) -> int | None:
-        """None where there is nothing to be wrong."""
+        """Return the number of problems in `part`, or None if that part was not checked."""
         return len(self.by_part.get(part, ())) if part in self.looked else None
 
     @property
@@ -64,7 +64,7 @@ class Findings:
 
 
 def verify(found: Scan) -> Report:
-    """All findings of all members, and a table of what was looked at."""
+    """Report all problems, with a table of the checked parts of each member."""
     report = Report()
     for member in found.others:
         findings = _read_findings(member)
@@ -120,11 +120,11 @@ def _data(
     }
 
 
-# --- one member -----------------------------------------------------------------------
+# --- checks of a single member --------------------------------------------------------
 
 
 def _read_findings(member: Member) -> Findings:
-    """What already came up when it was read."""
+    """Return the problems that the scan already found while reading the member."""
     findings = Findings(member.path)
     findings.add("device", [])
     if member.superblock is not None:
@@ -149,7 +149,7 @@ def _part_of(problem: MetadataError) -> str:
 def _member_findings(member: Member) -> Findings:
     findings = _read_findings(member)
     one, header = member.superblock, member.header
-    if one is None:  # which was said: the rest can be held against nothing
+    if one is None:  # The scan has reported this, and most other checks need the superblock.
         if header is not None:
             findings.add("rings", commits.unreadable(commits.commits_of(member)))
         return findings
@@ -170,7 +170,7 @@ def _member_findings(member: Member) -> Findings:
     findings.add("area", checks.area_agrees(one, header, member.path))
     findings.add("area", checks.node_table(header, member.path))
     findings.add("rings", commits.unreadable(commits.commits_of(member)))
-    if not findings.count("rings"):  # else what is damaged says it
+    if not findings.count("rings"):  # A damaged ring would already explain a missing commit.
         findings.add("rings", commits.without_commit(member))
     findings.add("superblock", commits.behind_rings(member))
     findings.add("bitmaps", _slot_problems(member))
@@ -193,7 +193,7 @@ def _bitmap_head(member: Member, problems: list[MetadataError]) -> native.Bitmap
 
 
 def _bad_blocks(member: Member, one: Superblock) -> Iterator[MetadataError]:
-    """What stock md has noted that it could not read or write."""
+    """Report a non-empty md bad block log."""
     try:
         with DeviceReader(member.path) as device:
             extents = native.bad_extents(device, one)
@@ -207,7 +207,7 @@ def _bad_blocks(member: Member, one: Superblock) -> Iterator[MetadataError]:
 
 
 def _slot_problems(member: Member) -> list[MetadataError]:
-    """Bits beyond the end. (Those in slots that are nobody's mean nothing, and may be there.)"""
+    """Report unreadable slots and bits beyond the last chunk. Bits in free slots are harmless."""
     header = member.header
     assert header is not None
     problems: list[MetadataError] = []
@@ -223,7 +223,7 @@ def _slot_problems(member: Member) -> list[MetadataError]:
     return problems
 
 
-# --- the members of one array ---------------------------------------------------------
+# --- checks across an array's members -------------------------------------------------
 
 
 def _array_problems(array: ArrayMembers, judged: Standing) -> Iterator[MetadataError]:
@@ -236,7 +236,7 @@ def _array_problems(array: ArrayMembers, judged: Standing) -> Iterator[MetadataE
 
 
 def _twice(array: ArrayMembers) -> Iterator[MetadataError]:
-    """One number, or one role without a replacement, on two members that are up to date."""
+    """Report current members that share a device number, or a role without being a replacement."""
     numbers: dict[int, str] = {}
     roles: dict[int, Member] = {}
     for member in array.usable:
@@ -255,7 +255,7 @@ def _twice(array: ArrayMembers) -> Iterator[MetadataError]:
 
 
 def _same_events(array: ArrayMembers) -> Iterator[MetadataError]:
-    """Members of the same commit that do not agree on what belongs to the array."""
+    """Report superblocks of the same commit that disagree on array-wide fields."""
     first: dict[int, Member] = {}
     for member in array.members:
         one = member.superblock
@@ -275,7 +275,7 @@ def _same_events(array: ArrayMembers) -> Iterator[MetadataError]:
 
 
 def _namesakes(found: Scan) -> Iterator[MetadataError]:
-    """Arrays of one name and different UUIDs: parts of an older array, most likely."""
+    """Report arrays that share a name but not a UUID, usually leftovers of an older array."""
     first: dict[str, ArrayMembers] = {}
     for array in found.arrays:
         one = array.freshest.superblock

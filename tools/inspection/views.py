@@ -1,4 +1,4 @@
-"""What stands on members, member by member: superblocks, checkpoints, rings of commits."""
+"""The `superblock`, `checkpoint` and `rings` views of `mdcinspect`."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from mdcluster.tools.inspection.standing import Verdict, problems_of, standing
 
 
 def superblocks(found: Scan) -> Report:
-    """Each member's superblock in mdadm's words, and the header of its cluster area.
+    """Report each member's superblock in mdadm's format, and the header of its cluster area.
 
-    As with --examine also a superblock with a wrong checksum, or of a device that was cut short.
+    As in `--examine`, a wrong checksum or a truncated device does not hide the superblock.
     """
     report = Report(problems=list(found.problems))
     for array in found.arrays:
-        if not _is_guarded(array):  # who is out of date in a cluster's array the commits tell
+        if not _is_guarded(array):  # Judging a cluster array needs commits, which this view skips.
             report.problems += array.outdated
     for member in found.all_members:
         one, header = shown(member), member.header
@@ -119,7 +119,7 @@ def _header_data(header: Header) -> dict[str, object]:
 
 
 def checkpoints(found: Scan) -> Report:
-    """How far resync and recovery of each array are, by member, and who is up to date."""
+    """Report each member's resync and recovery progress, and whether it is up to date."""
     report = Report(problems=problems_of(found))
     columns = ("MEMBER", "ROLE", "EVENTS", "TERM", "SEQ", "RESYNC", "RECOVERY", "UP TO DATE")
     for array in found.arrays:
@@ -152,7 +152,8 @@ def checkpoints(found: Scan) -> Report:
 
 
 def _resync(one: Superblock | None, newest: Commit | None) -> str:
-    """`done`, `position` (equal below one), or `bitmap`: of what ended lives left dirty."""
+    """Return the resync state: "done", "position" (in sync up to a checkpoint), or "bitmap"
+    (ended incarnations left dirty chunks)."""
     state = newest.array if newest is not None else None
     if state is None:
         return "done" if one is None or one.in_sync else "position"
@@ -162,7 +163,7 @@ def _resync(one: Superblock | None, newest: Commit | None) -> str:
 
 
 def _position(sectors: int | None, whole: int) -> str:
-    """`81920 of 122880 sectors (66.7%)`, or `done`."""
+    """Format progress as "81920 of 122880 sectors (66.7%)", or "done" if `sectors` is None."""
     if sectors is None:
         return "done"
     share = 100.0 * min(sectors, whole) / whole if whole else 0.0
@@ -187,7 +188,7 @@ def _resync_cell(superblock: Superblock, resync: str) -> str:
     if resync == "bitmap":
         return "by bitmap"
     if superblock.unclean:
-        return "active"  # as mdadm --examine says
+        return "active"  # mdadm --examine uses this word for an unclean array.
     position = None if superblock.in_sync else superblock.resync_offset_sectors
     return _position(position, covered_sectors(superblock))
 
@@ -203,7 +204,7 @@ def _checkpoint_data(path: str, superblock: Superblock, verdict: Verdict) -> dic
 
 
 def rings(found: Scan) -> Report:
-    """The commits in each voter's ring, oldest first, with the last one's state written out."""
+    """Report the commits in each voter's ring, oldest first, and the newest state in full."""
     report = Report(problems=list(found.problems))
     for member in found.all_members:
         if member.header is None:

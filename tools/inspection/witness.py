@@ -1,4 +1,4 @@
-"""``mdcinspect quorum-disk`` for a quorum disk: each node's term, lease and stored commits."""
+"""`mdcinspect quorum-disk` for a quorum disk: each node's term, lease and stored commits."""
 
 from mdcluster.errors import MdclusterError
 from mdcluster.metadata.device import DeviceReader
@@ -15,7 +15,7 @@ def is_quorum_disk(path: str) -> bool:
         with DeviceReader(path) as device:
             return device.read(0, len(MAGIC)) == MAGIC
     except MetadataError:
-        return False  # reported when it is read as a member
+        return False  # The error is reported later, when the device is read as a member.
 
 
 def add_quorum_disk(report: Report, path: str) -> None:
