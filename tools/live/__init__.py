@@ -1,1 +1,1 @@
-"""The commands of mdcadm that keep running: --watch, --events, --monitor."""
+"""The long-running `mdcadm` commands: `--watch`, `--events` and `--monitor`."""

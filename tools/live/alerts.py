@@ -1,7 +1,7 @@
-"""What happened between two looks at the cluster, in mdadm's names for it. Pure.
+"""Alerts derived from the difference between two polls of the cluster. This module does no I/O.
 
-Alerts come from states, not from messages: what happened while nobody looked, or while a writer
-died, is found at the next look. Source of names and rules: mdadm 4.2, Monitor.c (check_array).
+Alerts come from states, not from events, so the next poll finds a change even if its event was
+missed. The alert names and rules follow mdadm 4.2, Monitor.c (check_array).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mdcluster.control.status import ClusterStatus
 from mdcluster.tools.output import device_of
 
 NO_WRITER_MS: Final = 30_000
-"""How long there may be no writer (elections take a second or two) before that is an alert."""
+"""Time without a writer before a NoWriter alert. An election takes only a second or two."""
 WAITING_MS: Final = 60_000
 DAEMON_LOST_MS: Final = 10_000
 BLOCKED_MS: Final = 30_000
@@ -40,18 +40,18 @@ _CRITICAL: Final = (
 )
 _WARNING: Final = ("Rebuild", "SparesMissing", "Waiting", "WriterChanged", "SlowMember")
 _AS_WANTED: Final = ("paused", "readonly")
-"""Causes of waits that an administrator has asked for."""
+"""Wait causes that an administrator requested, which raise no Waiting alert."""
 _HAVE_OWN_EVENT: Final = frozenset({"answer", "fencing", "writer", "fork", "slow"})
-"""Causes for which NodeLost, NoWriter, Forked or SlowMember is raised."""
+"""Wait causes that have a dedicated alert: NodeLost, NoWriter, Forked or SlowMember."""
 _NO_FAILOVER: Final = frozenset({"requests", "io_error", "unreadable", "degraded"})
-"""If only these block an array, no failover explains it, and an application has seen it."""
+"""If only these causes block an array, alert at once, because no failover can explain them."""
 _SPARE: Final = (MemberWord.SPARE, MemberWord.RECOVERING)
 
 
 class Alert(NamedTuple):
-    """device: the array's, or the cluster's name. member: a component device or a node.
-
-    extra: more in words. local: only this node can tell it.
+    """One alert. `device` is the array's device or the cluster's name, `member` is a member or a
+    node, and `extra` is free text. A `local` alert is sent by this node even if it is not the
+    writer, because other nodes may not see the problem.
     """
 
     event: str
@@ -62,28 +62,27 @@ class Alert(NamedTuple):
 
     @property
     def severity(self) -> str:
-        """``critical``, ``warning`` or ``info``, as mdadm's manual has them."""
+        """The level that mdadm's manual assigns: "critical", "warning" or "info"."""
         if self.event in _CRITICAL:
             return "critical"
         return "warning" if self.event.startswith(_WARNING) else "info"
 
     @property
     def third(self) -> str:
-        """The third argument of PROGRAM: a device or, after a blank, words (Monitor.c); or ''."""
+        """The alert program's third argument: the member, or a space and `extra` (Monitor.c)."""
         return self.member or (f" {self.extra}" if self.extra else "")
 
 
 class Look(NamedTuple):
-    """All that is looked at, at one time."""
+    """The state of the cluster and its arrays at one poll."""
 
     status: ClusterStatus
     arrays: tuple[MdstatArray, ...]
 
 
 class Wanted(NamedTuple):
-    """names: the arrays to watch, by name or UUID; all, and the cluster, if ``scan``.
-
-    spares: how many an array should have, by name or UUID (ARRAY lines of mdadm.conf).
+    """The monitor's options. `names` lists the arrays to watch, by name or UUID, and `scan` selects
+    all arrays and the cluster itself. `spares` holds the expected spare counts from mdadm.conf.
     """
 
     names: frozenset[str] = frozenset()
@@ -97,12 +96,12 @@ class Wanted(NamedTuple):
 
 
 class Tracker:
-    """Turns looks into alerts. Times are of a clock that never goes back."""
+    """Turns successive polls into alerts. All times must come from a monotonic clock."""
 
     def __init__(self, wanted: Wanted) -> None:
         self._wanted = wanted
         self._last: Look | None = None
-        self._ruled: ClusterStatus | None = None  # the latest with a writer
+        self._ruled: ClusterStatus | None = None  # the latest status that had a writer
         self._no_writer_ms: int | None = None
         self._no_writer_told = False
         self._waiting_told: frozenset[object] = frozenset()
@@ -110,17 +109,17 @@ class Tracker:
         self._lost_told = False
         self._blocked_ms: dict[str, int] = {}
         self._blocked_told: set[str] = set()
-        self._problem_ms: dict[tuple[str, str], int] = {}  # by device and cause
+        self._problem_ms: dict[tuple[str, str], int] = {}  # first seen, by (device, cause)
         self._problems_told: set[tuple[str, str]] = set()
 
     @property
     def is_timing(self) -> bool:
-        """Whether an alert becomes due unless a problem ends first."""
+        """Whether an unreported problem will raise an alert if it lasts long enough."""
         untold = self._problem_ms.keys() - self._problems_told
         return bool(untold or self._blocked_ms.keys() - self._blocked_told)
 
     def see(self, look: Look, now_ms: int) -> list[Alert]:
-        """What is new since the last look."""
+        """Record a poll and return the alerts for the changes since the previous poll."""
         before, self._last = self._last, look
         alerts = list(self._back(look))
         if self._wanted.scan:
@@ -147,7 +146,7 @@ class Tracker:
         return alerts
 
     def blind(self, why: str, now_ms: int) -> list[Alert]:
-        """The daemon of this host could not be asked."""
+        """Record a failed poll. Return a DaemonLost alert once, after `DAEMON_LOST_MS`."""
         if self._lost_ms is None:
             self._lost_ms = now_ms
         if self._lost_told or now_ms - self._lost_ms < DAEMON_LOST_MS:
@@ -161,7 +160,7 @@ class Tracker:
             yield Alert("DaemonBack", look.status.name, look.status.node, local=True)
         self._lost_ms, self._lost_told = None, False
 
-    # --- the cluster ------------------------------------------------------------------
+    # --- cluster alerts ---------------------------------------------------------------
 
     def _cluster(self, look: Look, now_ms: int) -> Iterator[Alert]:
         status, name = look.status, look.status.name
@@ -174,7 +173,7 @@ class Tracker:
                 device = device_of(wait.subject) if wait.subject in arrays else name
                 yield Alert("Waiting", device, extra=wait.reason)
         self._waiting_told = frozenset(long)
-        if status.writer:  # a daemon that has just started sees nobody yet
+        if status.writer:  # Without a writer, a newly started daemon would report all nodes lost.
             before, self._ruled = self._ruled, status
             yield from self._nodes(before or status, status)
 
@@ -201,12 +200,13 @@ class Tracker:
             reasons = "; ".join(wait.reason for wait in status.waiting)
             yield Alert("NoWriter", status.name, extra=reasons)
 
-    # --- one array --------------------------------------------------------------------
+    # --- array alerts -----------------------------------------------------------------
 
     def _blocked(
         self, arrays: list[MdstatArray], node: str, now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Local, because other nodes may be fine. The first look cannot wait: --oneshot."""
+        """Yield this node's Blocked and Unblocked alerts. The first poll skips the grace period,
+        because `--oneshot` polls only once."""
         blocked = {x.uuid: x for x in arrays if x.health is Health.BLOCKED}
         self._blocked_ms = {uuid: self._blocked_ms.get(uuid, now_ms) for uuid in blocked}
         for array in arrays:
@@ -224,7 +224,7 @@ class Tracker:
     def _unhealthy(
         self, look: Look, arrays: list[MdstatArray], now_ms: int, *, first: bool
     ) -> Iterator[Alert]:
-        """Every problem that no other event reports, and the return to health after it."""
+        """Yield Unhealthy for each problem without a dedicated alert, and Healthy afterwards."""
         status, problems = look.status, dict[tuple[str, str], str]()
         reasons = {(wait.subject, wait.cause): wait.reason for wait in reversed(status.problems)}
         for array in arrays:
@@ -259,7 +259,7 @@ class Tracker:
         yield from self._noticed(array)
 
     def _noticed(self, array: MdstatArray) -> Iterator[Alert]:
-        """What is told of an array that was not seen running before."""
+        """Yield DegradedArray and SparesMissing for an array that is newly seen running."""
         device = device_of(array.name)
         in_sync = {m.role for m in array.members if m.state is MemberWord.IN_SYNC}
         if len(in_sync) < array.raid_disks:
@@ -299,7 +299,7 @@ class Tracker:
 
 
 def _without_event(array: MdstatArray) -> list[str]:
-    """The causes of a degraded rating that neither mdadm's events nor our others report."""
+    """Return the causes of the array's degraded health that have no dedicated alert."""
     out = (member for member in array.members if member.state is not MemberWord.IN_SYNC)
     in_sync = {member.role for member in array.members if member.state is MemberWord.IN_SYNC}
     lacks_member = len(in_sync) + sum(bool(member.snapshot) for member in out) < array.raid_disks
@@ -317,7 +317,7 @@ def _slow_members(before: Look | None, look: Look, arrays: list[MdstatArray]) ->
 
 
 def _forks(before: Look | None, look: Look, arrays: list[MdstatArray]) -> Iterator[Alert]:
-    """Local, because the writer's node may not see the other half."""
+    """Yield Forked alerts. They are local, because the writer may not see the fork's other half."""
     told = {wait.key for wait in before.status.waiting} if before is not None else set()
     names = {array.name for array in arrays}
     for wait in look.status.waiting:
@@ -345,7 +345,7 @@ def _members(before: MdstatArray, after: MdstatArray) -> Iterator[Alert]:
 
 
 def _shown(member: MemberInfo, before: MemberInfo) -> str:
-    """Its path on this node now or before; its UUID if it has none."""
+    """Return the member's current or last known path on this node, or else its UUID."""
     return member.path or before.path or member.former_path or member.uuid
 
 
@@ -354,7 +354,7 @@ def _runs(array: MdstatArray) -> bool:
 
 
 def _percent(array: MdstatArray) -> int | None:
-    """How far a pass is; None if there is none, or it is only due."""
+    """Return the sync's progress in percent, or None if no sync has started."""
     sync = array.sync
     if sync is None or (sync.state is not SyncState.RUNNING and not sync.position_sectors):
         return None
@@ -362,11 +362,11 @@ def _percent(array: MdstatArray) -> int | None:
 
 
 class Outbox:
-    """Who of all the nodes' monitors sends an alert: the one beside the writer.
+    """Decides which alerts this node sends. Normally only the writer's monitor sends them.
 
-    The others keep it until that one surely had its time, so that a writer that dies with an alert
-    takes none along; then a second one may be sent, but not none. While there is no writer, what is
-    kept stays; after NO_WRITER_MS the first of the nodes that see each other sends.
+    The other monitors keep each alert for `keep_ms`, so that it is not lost if the writer dies.
+    An alert may therefore be sent twice. Kept alerts do not expire while there is no writer, and
+    after `NO_WRITER_MS` the live node whose name sorts first sends them.
     """
 
     def __init__(self, keep_ms: int, *, everywhere: bool) -> None:
@@ -380,7 +380,7 @@ class Outbox:
         return len(self._kept)
 
     def due(self, alerts: list[Alert], status: ClusterStatus | None, now_ms: int) -> list[Alert]:
-        """What this node sends now, of these new ones and those kept. status: None if unknown."""
+        """Return the new and kept alerts to send now. `status` is None if the poll failed."""
         send = [alert for alert in alerts if alert.local or self._everywhere]
         self._kept.extend((now_ms, alert) for alert in alerts if alert not in send)
         if status is None:

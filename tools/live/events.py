@@ -1,4 +1,4 @@
-"""``mdcadm --events``: what happens, one JSON object a line, until somebody has had enough."""
+"""`mdcadm --events`: a stream of cluster events, with one JSON object per line."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from mdcluster.tools.live.stream import BEGUN, LOST, RESUMED, Stream
 from mdcluster.tools.output import Output, nobody_reads
 
 LOOK_S = 1.0
-"""How often it is looked whether anybody still reads."""
+"""Interval between checks that stdout still has a reader."""
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Until it is interrupted (130), nobody reads any more (0), or no daemon comes back (1)."""
+    """Print events until interrupted, until stdout is closed, or until the daemon stays away."""
     kinds = kinds_of(command.given.get("kinds", ""))
     wanted = names_of(command.names, path)
     stream = Stream(path, kinds)
@@ -39,7 +39,7 @@ def run(command: Command, path: str, output: Output) -> int:
 
 
 def kinds_of(text: str) -> tuple[str, ...]:
-    """``a,b``: these kinds; '' for all. UsageError for one that there is not."""
+    """Parse comma-separated event kinds (empty means all). Raise UsageError for an unknown kind."""
     kinds = tuple(dict.fromkeys(filter(None, text.split(","))))
     unknown = [kind for kind in kinds if kind not in KINDS]
     if unknown:
@@ -48,7 +48,7 @@ def kinds_of(text: str) -> tuple[str, ...]:
 
 
 def names_of(given: tuple[str, ...], path: str) -> frozenset[str]:
-    """The names of the arrays given by name or UUID. One that is unknown may still come."""
+    """Resolve array UUIDs to names. Unknown names are kept, since the array may appear later."""
     if not given:
         return frozenset()
     with Client(path) as client:
@@ -58,7 +58,7 @@ def names_of(given: tuple[str, ...], path: str) -> frozenset[str]:
 
 
 def concerns(line: EventLine, arrays: Collection[str]) -> bool:
-    """Whether the line is about one of these arrays (all, if none is given) or the stream."""
+    """Return whether an event passes the `arrays` filter. Stream status events always pass."""
     if not arrays or line.event in (BEGUN, LOST, RESUMED):
         return True
     return line.fields.get("array") in arrays

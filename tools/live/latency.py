@@ -1,4 +1,4 @@
-"""Latency and errors of each member as each node sees them, from two readings. Pure."""
+"""Latency and errors per member and node, computed from two readings of the I/O counters."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -7,7 +7,7 @@ from mdcluster.control.member_io import MemberIoData
 
 
 class Latency(NamedTuple):
-    """member: its UUID. latency_ms: the mean between the readings; None if it was idle."""
+    """One node's I/O to one member (a UUID). `latency_ms` is the mean, or None without I/O."""
 
     member: str
     node: str
@@ -26,7 +26,7 @@ def latencies(before: MemberIoData, now: MemberIoData) -> Iterator[Latency]:
         for one in node.members:
             old = earlier.get((node.node, one.member))
             requests, time_ms = one.requests, one.time_ms
-            if old is not None and old.requests <= requests:  # else the counters were reset
+            if old is not None and old.requests <= requests:  # A lower count means a counter reset.
                 requests, time_ms = requests - old.requests, max(time_ms - old.time_ms, 0)
             yield Latency(
                 one.member, node.node, time_ms / requests if requests else None, one.errors

@@ -1,5 +1,6 @@
-"""Carries an alert to people: a program, mail, syslog, or a line on stdout. Source: mdadm 4.2,
-Monitor.c (alert); none of it may keep the monitor from looking on.
+"""Alert delivery by program, mail, syslog or stdout, as in mdadm 4.2 (Monitor.c, alert).
+
+A delivery that fails or hangs must not stop the monitor.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from mdcluster.tools.output import NAME, Output, one_line
 
 SENDMAIL: Final = ("/usr/sbin/sendmail", "-t")
 PROGRAM_MAX_S: Final = 60.0
-"""A program, or sendmail, that takes longer is ended."""
+"""The alert program or sendmail is killed after this many seconds."""
 _PRIORITY: Final = {
     "critical": syslog.LOG_CRIT,
     "warning": syslog.LOG_WARNING,
@@ -26,7 +27,7 @@ _PRIORITY: Final = {
 
 
 class Ways(NamedTuple):
-    """'' for a way that is not wanted."""
+    """The configured delivery channels. An empty string disables a channel."""
 
     program: str = ""
     mail: str = ""
@@ -40,7 +41,7 @@ class Ways(NamedTuple):
 
 
 class Messenger:
-    """mdstat: the text that a mail ends with."""
+    """Delivers alerts. The `mdstat` callback supplies the array status that ends each mail."""
 
     def __init__(self, ways: Ways, host: str, mdstat: Callable[[], str], output: Output) -> None:
         self._ways = ways
@@ -51,7 +52,6 @@ class Messenger:
             syslog.openlog(NAME, syslog.LOG_PID, syslog.LOG_DAEMON)
 
     def send(self, alert: Alert) -> None:
-        """By all the ways that are wanted."""
         if self._ways.program:
             words = [alert.event, alert.device, *filter(None, [alert.third])]
             self._run([self._ways.program, *words], None)
@@ -61,7 +61,7 @@ class Messenger:
             syslog.syslog(_PRIORITY[alert.severity], message(alert))
 
     def show(self, alert: Alert, *, json: bool) -> None:
-        """A line on stdout, as mdadm prints it where there is no other way."""
+        """Print the alert on stdout, in mdadm's format or as JSON."""
         if json:
             self._output.print_json_line({"time": utc(time.time()), **as_dict(alert)})
             return
@@ -71,7 +71,6 @@ class Messenger:
         self._output.out.flush()
 
     def mail_text(self, alert: Alert) -> str:
-        """Headers and text; the state of all arrays at the end."""
         sender = self._ways.mail_from or f"{NAME} monitoring <root>"
         device = one_line(alert.device)
         return (
@@ -94,7 +93,7 @@ class Messenger:
             )
         except subprocess.TimeoutExpired:
             self._output.error(f"{words[0]} was killed: it took longer than {PROGRAM_MAX_S:g} s")
-        except (OSError, ValueError) as error:  # ValueError: a null byte, from mdadm.conf
+        except (OSError, ValueError) as error:  # A NUL byte from mdadm.conf raises ValueError.
             why = error.strerror if isinstance(error, OSError) else error
             self._output.error(f"cannot run {words[0]}: {why}")
         else:
@@ -103,7 +102,7 @@ class Messenger:
 
 
 def message(alert: Alert) -> str:
-    """One line for syslog and mail, in mdadm's words."""
+    """Format the alert as one line for syslog and mail, in mdadm's wording."""
     text = f"{alert.event} event detected on md device {alert.device}"
     if alert.member:
         text += f", component device {alert.member}"
@@ -111,7 +110,7 @@ def message(alert: Alert) -> str:
 
 
 def as_dict(alert: Alert) -> dict[str, str]:
-    """What ``--monitor --json`` prints beside the time."""
+    """Return the alert's fields for `--monitor --json`."""
     found = {"event": alert.event, "severity": alert.severity, "device": alert.device}
     return found | {k: v for k, v in (("member", alert.member), ("extra", alert.extra)) if v}
 

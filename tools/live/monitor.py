@@ -1,7 +1,7 @@
-"""``mdcadm --monitor``: looks now and then, and when something happens, and tells of what it sees.
+"""`mdcadm --monitor`: polling of the cluster, periodically and after events, to raise alerts.
 
-The monitor runs on every node; the one on the writer's host sends the alerts (see
-:class:`tools.alerts.Outbox`), ``--everywhere`` has each send its own.
+A monitor runs on every node, but only the writer's monitor sends cluster-wide alerts (see
+`Outbox`). With `--everywhere`, every monitor sends all of its alerts.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from mdcluster.tools.output import Output
 
 DELAY_S: Final = 60
 SOON_S: Final = 2.0
-"""Until the next look while something is under way: an alert is kept, or nobody is the writer."""
+"""Poll interval while an alert is pending, or while there is no writer or no daemon."""
 PAUSE_S: Final = 1.0
-"""Between two looks, whatever happens."""
+"""Minimum pause between two polls."""
 INCREMENT_PERCENT: Final = 20
 _KINDS: Final = (
     *("array_left", "committed", "node_down", "node_fenced", "node_up", "node_restarted"),
@@ -40,7 +40,7 @@ _KINDS: Final = (
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Until it is ended, or after one look (--oneshot): 1 if that could not be done."""
+    """Monitor until terminated, or poll once with `--oneshot`. Return the exit code."""
     conf = mdadmconf.load(command.given.get("config"))
     ways = Ways(
         command.given.get("program", conf.program),
@@ -92,7 +92,7 @@ class _Monitor:
         self._look: Look | None = None
 
     def once(self) -> int:
-        """What one look shows; ControlError if it cannot be done."""
+        """Poll once and send the alerts. Raise ControlError if the daemon cannot be queried."""
         self._tell(self._tracker.see(self._take(), boottime_ms()))
         self._client.close()
         return 0
@@ -104,7 +104,7 @@ class _Monitor:
             quiet = self._look is not None and self._look.status.writer and not self._outbox
             quiet = quiet and not self._tracker.is_timing
             lines, _ = stream.step(self._delay_s if quiet else SOON_S)
-            time.sleep(PAUSE_S)  # what happens together is seen together
+            time.sleep(PAUSE_S)  # Let related events arrive, so that one poll covers them all.
             while lines:
                 lines, _ = stream.step(0)
 
@@ -136,7 +136,7 @@ class _Monitor:
 
 
 def _end(command: Command) -> NoReturn:
-    """At once, and not by an exception: Python drops one that meets a finalizer, and goes on."""
+    """Exit without raising SystemExit, which Python would discard inside a finalizer."""
     _remove_pid_file(command)
     os._exit(0)
 
@@ -148,7 +148,7 @@ def _remove_pid_file(command: Command) -> None:
 
 
 def _daemonise(command: Command, output: Output) -> int | None:
-    """In the parent the exit code, in the child that goes on None (mdadm: make_daemon)."""
+    """Fork like mdadm's make_daemon(). Return an exit code in the parent, and None in the child."""
     target = command.given.get("pid-file")
     try:
         fd = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644) if target else 1

@@ -1,6 +1,6 @@
-"""A terminal as a window of lines: only those that changed are written again.
+"""A full-screen terminal display that redraws only the lines that changed.
 
-rich's Live writes all of them each time; over a slow line that is felt.
+The Live class of rich redraws every line each time, which is noticeable on a slow connection.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ _CHARACTERS: Final = 6
 
 
 class Screen:
-    """Takes the terminal while it is entered; it is as before afterwards, whatever happened.
+    """A context manager that takes over the terminal and always restores it on exit.
 
-    keys: where they come from; not used if it is no terminal.
+    Key presses are read from `keys`, which is ignored unless it is a terminal.
     """
 
     def __init__(self, out: TextIO, keys: TextIO) -> None:
@@ -39,7 +39,7 @@ class Screen:
             self._before = termios.tcgetattr(self._keys)
             mode = termios.tcgetattr(self._keys)
             mode[_LOCAL_FLAGS] &= ~(termios.ICANON | termios.ECHO)
-            mode[_CHARACTERS][termios.VSUSP] = b"\0"  # stopped, it would leave the terminal so
+            mode[_CHARACTERS][termios.VSUSP] = b"\0"  # Ctrl-Z would leave the terminal unrestored.
             termios.tcsetattr(self._keys, termios.TCSADRAIN, mode)
         self._console.set_alt_screen(True)
         self._console.show_cursor(False)
@@ -52,7 +52,7 @@ class Screen:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with suppress(OSError):  # hung up: there is nothing to put back
+        with suppress(OSError):  # After a hangup there is no terminal to restore.
             self._console.show_cursor(True)
             self._console.set_alt_screen(False)
             self._out.flush()
@@ -62,11 +62,11 @@ class Screen:
 
     @property
     def inputs(self) -> list[TextIO]:
-        """For select: readable when a key was pressed."""
+        """Streams for select() that become readable when a key is pressed."""
         return [] if self._keys is None else [self._keys]
 
     def ended(self) -> bool:
-        """After `inputs` became readable: whether a key that ends it was pressed."""
+        """Return whether a quit key was pressed. Call this only when `inputs` is readable."""
         assert self._keys is not None
         try:
             pressed = os.read(self._keys.fileno(), 256)
@@ -75,7 +75,7 @@ class Screen:
         return not pressed or any(key in pressed for key in _END)
 
     def size(self) -> tuple[int, int]:
-        """Columns and lines, as they are now."""
+        """Return the terminal's current (columns, rows)."""
         try:
             size = os.get_terminal_size(self._out.fileno())
         except (OSError, ValueError):
@@ -83,7 +83,7 @@ class Screen:
         return size.columns or 80, size.lines or 24
 
     def draw(self, lines: Sequence[Text], size: tuple[int, int]) -> None:
-        """Show these lines, made for a window of this size."""
+        """Draw `lines`, which must fit in `size`. A change of size redraws the whole screen."""
         columns, rows = size
         made = [self._made(line, columns) for line in lines]
         made += ["\x1b[K"] * (rows - len(made))
@@ -101,7 +101,7 @@ class Screen:
             self._out.flush()
 
     def _made(self, line: Text, columns: int) -> str:
-        """The rest of the row is wiped; not behind its last cell, where the cursor still is."""
+        """Render a line and clear the rest of its row. Clearing a full row would erase a cell."""
         with self._console.capture() as capture:
             self._console.print(line, end="", no_wrap=True, overflow="ignore", crop=False)
         return capture.get() + ("\x1b[K" if line.cell_len < columns else "")

@@ -1,7 +1,7 @@
-"""The daemon's events as they come, over restarts of the daemon: for --events, --watch, --monitor.
+"""A reconnecting subscription to the daemon's events, for `--events`, `--watch` and `--monitor`.
 
-A lost connection is opened again, later each time, and given up after GIVE_UP_S. What happened
-in between is not told: the stream says that there was a gap.
+A lost connection is reopened with exponential backoff for up to `GIVE_UP_S`. Events from the gap
+are not replayed. The stream marks the gap with `LOST` and `RESUMED` events instead.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ class HasFileno(Protocol):
 
 
 class Stream:
-    """One subscription. kinds: only these; none for all.
+    """A subscription to the events in `kinds`, or to all events if `kinds` is empty.
 
-    ControlError if the daemon cannot be reached at the beginning, or not again within GIVE_UP_S;
-    never if it is patient: who tells others that there is no daemon cannot give up himself.
+    It raises ControlError if the daemon is unreachable at the start or for `GIVE_UP_S`. A `patient`
+    stream never gives up, because the monitor must keep running to report a missing daemon.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class Stream:
             self._client.subscribe(kinds)
         self._subscribed = False
         self._heard_s = now_s()
-        self._gap_s: float | None = None  # since when there is no stream
+        self._gap_s: float | None = None  # when the stream was lost, or None outside a gap
         self._why = ""
         self._pause_s = FIRST_S
         self._next_s = 0.0
@@ -64,15 +64,15 @@ class Stream:
 
     @property
     def up(self) -> bool:
-        """Whether the daemon told events when it was heard of last."""
+        """Whether the daemon has confirmed the subscription on the current connection."""
         return self._subscribed
 
     def step(
         self, timeout_s: float, others: Sequence[HasFileno] = ()
     ) -> tuple[list[EventLine], list[HasFileno]]:
-        """Wait until something came, one of `others` is readable, or the time is over.
+        """Wait until events arrive, one of `others` is readable, or `timeout_s` has passed.
 
-        Gives what came (with LOST, BEGUN and RESUMED of our own) and what is readable.
+        Return the events, including `BEGUN`, `LOST` and `RESUMED`, and the readable `others`.
         """
         if not self._connected and self._now_s() >= self._next_s:
             self._reconnect()
@@ -114,7 +114,7 @@ class Stream:
         return EventLine(RESUMED, {"time": utc(time.time()), "gap_ms": gap_ms})
 
     def _lose(self, why: str) -> list[EventLine]:
-        """The connection is no more; told once, however often it fails to come back."""
+        """Close the connection and schedule a retry. Return a `LOST` event only once per gap."""
         self._client.close()
         self._connected = self._subscribed = False
         self._why = why

@@ -1,7 +1,7 @@
-"""``mdcadm --watch``: the cluster and its arrays as they are, until somebody has seen enough.
+"""`mdcadm --watch`: a live view of the cluster and its arrays.
 
-On a terminal a window that is redrawn where it changes; in a pipe, or on a dumb terminal, plain
-snapshots; with --json documents of a line. It looks when something happens, and now and then.
+A terminal gets a full-screen display, a pipe or a dumb terminal gets text snapshots, and `--json`
+prints one document per line. The daemon is polled periodically and after events.
 """
 
 from __future__ import annotations
@@ -33,19 +33,18 @@ from mdcluster.tools.live.watch_view import Scene, lasting, snapshot, window
 from mdcluster.tools.output import Output, nobody_reads
 
 SOON_S: Final = 0.5
-"""Between two looks, whatever happens."""
+"""Minimum interval between polls, used after an event has arrived."""
 BUSY_S: Final = 1.0
-"""While something is copied or waits. If the daemon does not answer, the first pause, each next
-one twice as long, up to IDLE_S."""
+"""Poll interval during a sync or a wait. After failed polls, it doubles up to `IDLE_S`."""
 IDLE_S: Final = 5.0
 SILENCE_S: Final = 2.0
 EVENTS_MAX: Final = 64
 _QUIET: Final = frozenset({"sync_moved", "committed", "health_changed", BEGUN})
-"""Kinds that tell no more than the arrays do."""
+"""Event kinds that are left out of the event list, because the display already reflects them."""
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """0: q, or nobody reads any more; 130: interrupted; ControlError: no daemon comes back."""
+    """Watch until the user quits or stdout closes. Raise ControlError if the daemon stays away."""
     signal.signal(signal.SIGTERM, _end)
     signal.signal(signal.SIGHUP, _end)
     watch = _Watch(path)
@@ -71,7 +70,7 @@ def _end(number: int, frame: object) -> NoReturn:
 
 
 class _Watch:
-    """What is known, and when to look again."""
+    """The latest polled state, and the schedule for the next poll."""
 
     def __init__(self, path: str) -> None:
         self._stream = Stream(path)
@@ -91,7 +90,7 @@ class _Watch:
         self._stream.close()
         self._client.close()
 
-    # --- the ways to show it -----------------------------------------------------------------
+    # --- output modes ------------------------------------------------------------------------
 
     def show(self, screen: Screen) -> None:
         self._recall()
@@ -103,7 +102,7 @@ class _Watch:
                 return
 
     def print(self, output: Output, made: Any) -> None:
-        """What `made` gives, whenever something has changed."""
+        """Print the text that `made()` returns whenever the state has changed."""
         last: object = None
         while output.read_by_somebody():
             self._look()
@@ -132,7 +131,7 @@ class _Watch:
         }
         return json.dumps(plain(document), separators=(",", ":")) + "\n"
 
-    # --- looking -----------------------------------------------------------------------------
+    # --- polling -----------------------------------------------------------------------------
 
     def _scene(self) -> Scene:
         events = tuple(reversed(self._events))
@@ -147,7 +146,7 @@ class _Watch:
         )
 
     def _look(self) -> None:
-        """All there is to know now; if the daemon does not answer, that it is so."""
+        """Poll the daemon. On failure, keep the old state and record the error for display."""
         self._looked_s, self._news = time.monotonic(), False
         try:
             self._status = self._client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
@@ -163,19 +162,19 @@ class _Watch:
 
     def _serving(self) -> dict[str, int]:
         counts = {x.name: x.serving for x in self._arrays if x.serving is not None}
-        if len(counts) < len(self._arrays):  # an older daemon counts silent nodes too
+        if len(counts) < len(self._arrays):  # Older daemons only count nodes listed as running.
             briefs = self._client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays
             return {brief.name: brief.running for brief in briefs} | counts
         return counts
 
     def _read_counters(self) -> None:
         now = MemberIoData()
-        with suppress(RefusedError):  # by an older daemon
+        with suppress(RefusedError):  # Older daemons do not support this request.
             now = self._client.ask(Verb.MEMBER_IO, NoArgs(), MemberIoData)
         self._counters, self._latencies = now, tuple(latencies(self._counters, now))
 
     def _recall(self) -> None:
-        """What happened before; an older daemon does not know."""
+        """Fill the event list from the daemon's history, if the daemon is new enough to have it."""
         with suppress(ControlError):
             for entry in latest(self._client, EVENTS_MAX):
                 about = {"array": entry.array, "node": entry.node, "by": entry.by}
@@ -183,7 +182,7 @@ class _Watch:
                 self._events.append(EventLine(entry.event, told))
 
     def _wait(self, screen: Screen | None) -> bool:
-        """Until it is time to look again; True if somebody has seen enough."""
+        """Collect events until the next poll is due. Return True if the user quit."""
         while (left_s := self._due_s() - time.monotonic()) > 0:
             lines, ready = self._stream.step(
                 min(left_s, BUSY_S), () if screen is None else screen.inputs
@@ -206,7 +205,7 @@ class _Watch:
 
 
 def told(scene: Scene) -> object:
-    """What of a scene makes it another one: no clocks, and passes by the percent."""
+    """Return a key for detecting changes. It ignores timers and rounds syncs to whole percents."""
     status = scene.status
     if status is not None:
         status = status._replace(
@@ -225,7 +224,7 @@ def told(scene: Scene) -> object:
 
 
 def _undated(wait: Waiting) -> Waiting:
-    """A reason whose numbers have changed is the same reason."""
+    """Mask the wait's age and numbers, so that a running counter does not count as a change."""
     reason, ends = (re.sub(r"\d+", "#", text) for text in (wait.reason, wait.ends))
     return wait._replace(since_ms=0, reason=reason, ends=ends)
 

@@ -1,7 +1,7 @@
-"""What ``--watch`` shows, as lines that fit a window. Pure; nothing here prints.
+"""Layout of the `--watch` display. This module does no I/O.
 
-Apart from latencies, nothing in it changes by itself (the lease, round trips, seconds of the
-clock): what does not change is not sent again.
+Apart from latencies, the display omits values that change constantly, such as the lease, round-trip
+times and the clock's seconds. Most lines therefore stay the same and need no redraw.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _HINT: Final = "q:quit"
 _LEFT_OUT: Final = (
     *("time", "on", "array", "array_uuid", "node", "node_uuid", "name", "by", "seq", "serial"),
 )
-"""Fields of events that have a place of their own, or tell people nothing more."""
+"""Event fields omitted from the details, because they are shown elsewhere or add nothing."""
 _MEMBER: Final = {
     MemberWord.IN_SYNC: ("in sync", ""),
     MemberWord.RECOVERING: ("recovering", "yellow"),
@@ -58,14 +58,14 @@ _ORDER: Final = (
 )
 
 Block = list[Text]
-"""Lines that belong together: a node, an array with its members."""
+"""Lines that are displayed together, such as an array and its members."""
 
 
 class Scene(NamedTuple):
-    """All that is shown. status: None until a daemon has answered.
+    """The data to display. `status` is None until the daemon has answered.
 
-    running: on how many nodes an array runs, by its name. events: the newest first. problem: why
-    this is not how things are now ('' if it is). now_s: seconds since the epoch.
+    `running` maps an array's name to the number of nodes that run it. `events` is sorted newest
+    first. `problem` says why the last poll failed, or is "". `now_s` is Unix time.
     """
 
     status: ClusterStatus | None
@@ -78,7 +78,7 @@ class Scene(NamedTuple):
 
 
 class Section(NamedTuple):
-    """share: of the room that is left, against the other sections'."""
+    """A titled part of the display. `share` is its weight when spare lines are distributed."""
 
     title: Text
     blocks: list[Block]
@@ -86,7 +86,7 @@ class Section(NamedTuple):
 
 
 def window(scene: Scene, width: int, height: int) -> list[Text]:
-    """At most `height` lines of at most `width` cells; what has no room is counted."""
+    """Lay out the scene in `width` by `height` cells, with a count of the items that do not fit."""
     lines = list(_head(scene, width))
     hint = Text(_HINT, "dim")
     if lines and lines[0].cell_len + 2 + hint.cell_len <= width:
@@ -105,7 +105,7 @@ def window(scene: Scene, width: int, height: int) -> list[Text]:
 
 
 def snapshot(scene: Scene) -> str:
-    """All of it as plain text, ending in a newline."""
+    """Format the whole scene as plain text, without a size limit."""
     lines = list(_head(scene))
     for section in _sections(scene):
         if section.blocks:
@@ -114,12 +114,12 @@ def snapshot(scene: Scene) -> str:
 
 
 def _least(section: Section) -> int:
-    """Its title, a line, and what else there is or that there is more."""
+    """Return a section's minimum height: its title and up to two lines."""
     return 1 + min(sum(map(len, section.blocks)), 2)
 
 
 def allot(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
-    """Lines for each of (wanted, at least, share): what one does not need goes to the others."""
+    """Divide `room` lines among sections given as (wanted, minimum, share), weighted by share."""
     got = [least for _, least, _ in wants]
     while True:
         before = sum(got)
@@ -130,7 +130,7 @@ def allot(wants: Sequence[tuple[int, int, int]], room: int) -> list[int]:
 
 
 def cut(blocks: Sequence[Block], room: int) -> list[Text]:
-    """Whole blocks, and at the end how many more there are; of the first, what has room."""
+    """Fit whole blocks into `room` lines and count the rest. Only the first block may be cut."""
     if sum(map(len, blocks)) <= room:
         return [line for block in blocks for line in block]
     lines: list[Text] = []
@@ -144,7 +144,7 @@ def cut(blocks: Sequence[Block], room: int) -> list[Text]:
     return [*lines[: room - 1], Text(more, "dim")] if room > 0 else []
 
 
-# --- the parts -----------------------------------------------------------------------------------
+# --- header and sections -------------------------------------------------------------------------
 
 
 def _head(scene: Scene, width: int = WIDTH_MAX) -> Iterator[Text]:
@@ -177,7 +177,7 @@ def _quorum(status: ClusterStatus) -> Text:
 def _sections(scene: Scene) -> Iterator[Section]:
     status = scene.status
     if status is not None:
-        nodes = sorted(status.nodes, key=node_state, reverse=True)  # alive last
+        nodes = sorted(status.nodes, key=node_state, reverse=True)  # "alive" sorts last.
         alive = sum(node.alive for node in nodes)
         title = f"Nodes: {alive} of {len(nodes)} alive"
         yield Section(Text(title, "bold"), [[_node(n, status.node_uuid)] for n in nodes], 2)
@@ -196,7 +196,7 @@ def _sections(scene: Scene) -> Iterator[Section]:
 
 
 def _latencies(scene: Scene) -> list[Block]:
-    """Members with errors first, then the slowest."""
+    """Return one row per member: members with errors first, then the slowest."""
     by_member = defaultdict(list)
     for one in scene.latencies:
         by_member[one.member].append(one)
@@ -207,13 +207,13 @@ def _latencies(scene: Scene) -> list[Block]:
             errors, slowest_ms = sum(x.errors for x in seen), max(x.latency_ms or 0 for x in seen)
             name = os.path.basename(member.path) or f"#{member.number}"
             text = one_line(f"{array.name} {name}: {', '.join(map(str, seen))}")
-            # By order of magnitude, so that rows do not change places at each look.
+            # Sort by order of magnitude, so that rows do not swap places at every poll.
             rows.append((not errors, -len(f"{slowest_ms:.0f}"), text))
     return [[Text(f"  {text}", "" if fine else "yellow")] for fine, _, text in sorted(rows)]
 
 
 def lasting(waiting: Sequence[Waiting]) -> list[Waiting]:
-    """Without what waits for a moment only, as something always does."""
+    """Drop waits shorter than `LASTING_MS`, which occur all the time in normal operation."""
     return [wait for wait in waiting if wait.since_ms >= LASTING_MS]
 
 
@@ -224,7 +224,7 @@ def _wait(wait: Waiting) -> Iterator[Text]:
 
 
 def _coarse(since_ms: int) -> int:
-    """In whole seconds, and ten of them once it is a while: it need not be sent so often."""
+    """Round an age down to 1 s, or to 10 s once it reaches 10 s, to reduce redraws."""
     step_ms = 1000 if since_ms < 10_000 else 10_000
     return since_ms // step_ms * step_ms
 
@@ -243,7 +243,7 @@ def _node(node: NodeInfo, this: str) -> Text:
 
 
 def _rank(array: MdstatArray) -> tuple[int, str]:
-    """What is in trouble stands first."""
+    """Return a sort key that puts unhealthy arrays first and inactive arrays last."""
     running = array.state is not ArrayWord.INACTIVE
     good = in_sync(array) == array.raid_disks and array.sync is None
     if array.health is not Health.HEALTHY:
@@ -252,7 +252,7 @@ def _rank(array: MdstatArray) -> tuple[int, str]:
 
 
 def in_sync(array: MdstatArray) -> int:
-    """How many roles have a member in sync."""
+    """Count the roles that have an in-sync member."""
     return len({m.role for m in array.members if m.state is MemberWord.IN_SYNC})
 
 
@@ -298,7 +298,7 @@ def _member(member: MemberInfo) -> Text:
 
 
 def progress(sync: SyncInfo) -> str:
-    """``recover [==>      ]  12.6%  132096 KiB/s  0:07 left``, or why it does not go on."""
+    """Format a progress bar with speed and time left, or the state of a waiting sync."""
     if sync.state is not SyncState.RUNNING:
         return f"{sync.kind}: {sync.state}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
@@ -310,7 +310,7 @@ def progress(sync: SyncInfo) -> str:
 
 
 def span(seconds: int) -> str:
-    """``0:07``, ``3:20:00``."""
+    """Format a duration as "0:07" or "3:20:00"."""
     minutes, rest = divmod(seconds, 60)
     if minutes < 60:
         return f"{minutes}:{rest:02d}"
@@ -318,7 +318,7 @@ def span(seconds: int) -> str:
 
 
 def event_text(line: EventLine) -> str:
-    """``14:03:07 a disconnected from c``, in local time."""
+    """Format an event in local time, as in "14:03:07 a disconnected from c"."""
     fields = {key: str(value) for key, value in line.fields.items()}
     rest = details({key: value for key, value in line.fields.items() if key not in _LEFT_OUT})
     about = (fields.get("array", ""), fields.get("node", ""))

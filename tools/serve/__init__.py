@@ -1,1 +1,1 @@
-"""``mdcadm --serve``: export an array to a host outside the cluster, through qemu-nbd."""
+"""`mdcadm --serve`: export of an array through qemu-nbd to a host outside the cluster."""

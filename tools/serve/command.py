@@ -1,4 +1,4 @@
-"""The command line of --serve: checks before the start, the dry run, and reports."""
+"""The `--serve` command: start-up checks, the dry run and status reports."""
 
 import fcntl
 import os
@@ -27,7 +27,7 @@ NBD_PORT = 10809
 
 
 class Reporter:
-    """Prints each change of state, and shows it in systemctl status."""
+    """Prints each change of the export's state and publishes it for `systemctl status`."""
 
     def __init__(self, array: str, uri: str, output: Output, *, as_json: bool) -> None:
         self._array, self._uri = array, uri
@@ -50,7 +50,7 @@ class Reporter:
 
 
 def run(command: Command, path: str, output: Output) -> int:
-    """Runs until SIGTERM, SIGINT or SIGHUP."""
+    """Serve the array until SIGTERM, SIGINT or SIGHUP arrives."""
     if len(command.names) != 1:
         raise UsageError("--serve takes one array; run it once for each, with different ports")
     address = _address(command.given.get("listen", ""))
@@ -114,7 +114,7 @@ def _tls(command: Command) -> list[str]:
 
 @contextmanager
 def _lock(run_dir: Path, array: ArrayDetail) -> Iterator[None]:
-    """Two servers on one node would share an activation."""
+    """Allow one server per array on this node. Two servers would share one activation."""
     fd = os.open(run_dir / f"serve-{array.uuid}.lock", os.O_RDONLY | os.O_CREAT, 0o600)
     try:
         try:

@@ -1,9 +1,9 @@
 """The device that one qemu-nbd serves, pinned to the current activation of its array.
 
-An open block device needs no pin: md cannot stop while qemu-nbd has it open. An embedded array can,
-and qemu-nbd then reconnects and repeats its unanswered writes. Each activation binds a new socket,
-so qemu-nbd gets a descriptor of that socket's inode in place of its path. However long the process
-lives, it cannot reach a later activation.
+A block device needs no pin, because md cannot stop an array that qemu-nbd has open. An embedded
+array can stop, and qemu-nbd then reconnects and repeats its unanswered writes. Each activation
+binds a new socket, so qemu-nbd gets a descriptor of the socket's inode instead of its path.
+A lingering qemu-nbd therefore cannot reach a later activation.
 """
 
 import os
@@ -11,10 +11,10 @@ from urllib.parse import parse_qs, urlsplit
 
 
 class PinnedDevice:
-    """`device` is valid in a process that inherits `fds`."""
+    """A device tied to one activation. `device` is valid only in a process that inherits `fds`."""
 
     def __init__(self, device: str) -> None:
-        """device: a block device or an NBD URI. OSError if the array's socket is gone."""
+        """Pin a block device or an NBD URI. Raise OSError if the array's socket is gone."""
         self.device = device
         self.fds: tuple[int, ...] = ()
         self._socket = ""
@@ -24,7 +24,7 @@ class PinnedDevice:
             self.device = f"nbd+unix:///?socket=/proc/self/fd/{self.fds[0]}"
 
     def is_current(self) -> bool:
-        """False once the pinned activation has ended, even if another has begun."""
+        """Return False once the pinned activation has ended, even if another has begun."""
         try:
             return all(os.path.samestat(os.fstat(fd), os.stat(self._socket)) for fd in self.fds)
         except FileNotFoundError:

@@ -1,9 +1,9 @@
-"""One node's part in an export: the exclusive array follows the client's connection.
+"""One node's part in an export. The exclusive array is active where the client is connected.
 
-md can suspend a write for any time, so no client timeout makes a retry on another node safe: the
-first attempt could land on newer data. Therefore the array is activated for each connection and
-deactivated after it. Deactivation fails while a write is pending, and no other node can activate
-the array until then, or until this node is fenced.
+md can suspend a write indefinitely, so no client timeout makes a retry on another node safe: the
+first attempt could later overwrite newer data. The array is therefore activated for each connection
+and deactivated afterwards. Deactivation fails while a write is pending, and no other node can
+activate the array until this node has deactivated it or has been fenced.
 """
 
 import select
@@ -30,10 +30,10 @@ from mdcluster.tools.serve.relay import Relay, listen
 POLL_S = 0.5
 RENEW_MIN_S = 0.1
 RETRY_S = 1.5
-"""Longer than QEMU's first reconnect delay, so that the client tries its next address."""
+"""Pause after an error, longer than QEMU's first reconnect delay so that QEMU switches nodes."""
 RELEASE_S = 60
 PAUSE_MAX_MS = 5000
-"""A connection is kept this long without a lease, which covers an election."""
+"""How long a connection survives without an I/O lease. This is enough for an election."""
 
 
 def check_servable(array: ArrayDetail, status: ClusterStatus) -> None:
@@ -47,7 +47,7 @@ def check_servable(array: ArrayDetail, status: ClusterStatus) -> None:
 
 
 class Export:
-    """A node that cannot serve does not listen, so that clients go on to the next one."""
+    """Serves one array. It listens only while it can serve, so that clients try the next node."""
 
     def __init__(
         self,
@@ -67,24 +67,24 @@ class Export:
         self._report = report
         self._listener: socket.socket | None = None
         self._lease_until_ms = 0
-        self._activated = False  # or the outcome of a request is unknown
+        self._activated = False  # Also True while the outcome of an activation is unknown.
         self._degraded_since_ms: int | None = None
 
     def run(self) -> None:
-        """Ends only by an exception."""
+        """Serve clients until an exception such as KeyboardInterrupt, then deactivate the array."""
         try:
             while True:
                 try:
                     self._step()
-                except (ControlError, qemu.StartError) as error:  # the daemon may be stopping
+                except (ControlError, qemu.StartError) as error:  # The daemon may be stopping.
                     self._stand_by(str(error), RETRY_S)
         finally:
             self._stop_listening()
-            self._daemon.close()  # a request may have been interrupted
+            self._daemon.close()  # An interrupted request may have left its reply unread.
             self._release()
 
     def _release(self) -> None:
-        """An array that stays active here would lock the other nodes out."""
+        """Deactivate the array before exiting, or no other node could activate it."""
         deadline_s = time.monotonic() + RELEASE_S
         while self._activated:
             try:
@@ -149,7 +149,7 @@ class Export:
                     return
                 relay.lease_until_ms = self._lease_until_ms
             except ControlError:
-                if embedded:  # a kernel array outlives its daemon, which may be restarting
+                if embedded:  # Only a kernel array keeps working while its daemon restarts.
                     raise
             left_ms = self._lease_until_ms - boottime_ms()
             if left_ms < -PAUSE_MAX_MS:
@@ -171,7 +171,7 @@ class Export:
         try:
             activate(degraded=waited)
         except RefusedError:
-            # The wait for a late member counts only while a start without it would succeed.
+            # Time the wait for a missing member only while a degraded start would succeed.
             activate(degraded=True, dry_run=True)
             self._degraded_since_ms = since_ms or boottime_ms()
             raise
@@ -181,11 +181,11 @@ class Export:
         self._activated = False
 
     def _progress(self, reply: Reply) -> None:
-        if reply.text and boottime_ms() > self._lease_until_ms:  # only if it takes long
+        if reply.text and boottime_ms() > self._lease_until_ms:  # Report only long waits.
             self._report("waiting", reply.text)
 
     def _renew_lease(self) -> ClusterStatus:
-        asked_ms = boottime_ms()  # before the request: a late reply must not extend the lease
+        asked_ms = boottime_ms()  # Read the clock first, so a late reply cannot extend the lease.
         status = self._daemon.ask(Verb.STATUS, NoArgs(), ClusterStatus)
         if status.io_lease_ms_left:
             self._lease_until_ms = asked_ms + status.io_lease_ms_left

@@ -1,4 +1,4 @@
-"""qemu-nbd: its command line, and one process on a private Unix socket."""
+"""Command lines for qemu-nbd, and a qemu-nbd process on a private Unix socket."""
 
 import ctypes
 import os
@@ -17,9 +17,9 @@ PROGRAM = "qemu-nbd"
 START_S = 60.0
 EXIT_S = 1.0
 RECONNECT_S = 86_400
-"""If an embedded daemon dies, requests must wait: the client would not retry an I/O error.
+"""How long qemu-nbd holds requests after an embedded array's daemon dies.
 
-They wait until qemu-nbd is killed: it has no way to reach the next daemon (device.py)."""
+The client would not retry an I/O error, so requests wait until qemu-nbd is killed (`device.py`)."""
 PR_SET_PDEATHSIG = 1
 
 
@@ -28,14 +28,14 @@ class StartError(MdclusterError):
 
 
 def tls_options(directory: str) -> list[str]:
-    """Pre-shared keys if the directory has them, else certificates. Clients always authenticate."""
+    """Return options that authenticate clients by keys.psk if it exists, else by certificates."""
     psk = os.path.exists(os.path.join(directory, "keys.psk"))
     kind = "tls-creds-psk" if psk else "tls-creds-x509,verify-peer=on"
     return [f"--object={kind},id=tls,endpoint=server,dir={_escaped(directory)}", "--tls-creds=tls"]
 
 
 def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
-    """device: a block device or an NBD URI. The format is never probed."""
+    """Return options that export a block device or an NBD URI without probing its image format."""
     if device.startswith("nbd+unix:"):
         path = _escaped(parse_qs(urlsplit(device).query)["socket"][0])
         image = f"driver=nbd,server.type=unix,server.path={path},reconnect-delay={RECONNECT_S}"
@@ -46,7 +46,7 @@ def image_options(name: str, device: str, *, readonly: bool) -> list[str]:
 
 
 def check(tls: list[str]) -> None:
-    """Raise unless qemu-nbd is installed and accepts the credentials."""
+    """Raise StartError unless qemu-nbd is installed and accepts the credentials."""
     with server([*tls, "--image-opts", "driver=null-co"], capture=True) as connection:
         connection.settimeout(START_S)
         connection.recv(1)
@@ -56,9 +56,9 @@ def check(tls: list[str]) -> None:
 def server(
     options: list[str], *, capture: bool = False, fds: tuple[int, ...] = ()
 ) -> Iterator[socket.socket]:
-    """A connection to a new qemu-nbd, which inherits `fds` and is killed if this thread dies.
+    """Yield a connection to a new qemu-nbd, which inherits `fds` and dies with this thread.
 
-    capture: its messages go into the error, not to stderr.
+    With `capture`, qemu-nbd's messages go into the StartError instead of stderr.
     """
     with (
         tempfile.TemporaryDirectory(prefix="mdcadm-") as folder,
@@ -71,7 +71,7 @@ def server(
                 stdin=subprocess.DEVNULL,
                 stderr=subprocess.PIPE if capture else None,
                 errors="replace",
-                start_new_session=True,  # on Ctrl-C it would answer the client with errors
+                start_new_session=True,  # Ctrl-C would make qemu-nbd send errors to the client.
                 pass_fds=fds,
                 preexec_fn=_kill_with_parent(),  # noqa: PLW1509 - no relay thread is running
             )
@@ -90,15 +90,15 @@ def server(
                 time.sleep(0.02)
             yield connection
         finally:
-            # It caches nothing. While md suspends one of its writes it lingers with the array
-            # open, which keeps the array on this node.
+            # Killing is safe because qemu-nbd caches nothing. If md has suspended one of its
+            # writes, the process lingers with the array open, which keeps the array on this node.
             process.kill()
             with suppress(subprocess.TimeoutExpired):
                 process.communicate(timeout=EXIT_S)
 
 
 def _kill_with_parent() -> Callable[[], None]:
-    """To be run in the child. An orphan could keep the array open, or wait for it for a day."""
+    """Return a hook that kills the child with its parent. An orphan could keep the array open."""
     parent, prctl = os.getpid(), ctypes.CDLL(None).prctl
 
     def arm() -> None:

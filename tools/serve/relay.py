@@ -1,7 +1,7 @@
 """The TCP side of an export: the listener, and a relay that passes bytes only under the I/O lease.
 
-qemu-nbd never gets the client's socket. With a write suspended in md it cannot be killed, and would
-keep the connection open. A relay also stops serving by itself if this process hangs.
+qemu-nbd never gets the client's socket, because it cannot be killed while md suspends its write and
+would keep the connection open. The relay also stops passing data if this process hangs.
 """
 
 import socket
@@ -23,7 +23,7 @@ def listen(address: Address) -> socket.socket:
         address.host, address.port, type=socket.SOCK_STREAM
     )[0]
     listener = socket.create_server(place, family=family)
-    # Accepted connections inherit these.
+    # Accepted connections inherit these socket options.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
         (socket.TCP_NODELAY, 1),
@@ -37,7 +37,7 @@ def listen(address: Address) -> socket.socket:
 
 
 class Relay:
-    """Copies both ways until either side ends; pauses while `lease_until_ms` is in the past."""
+    """Copies data both ways until either side closes. Pauses once `lease_until_ms` has passed."""
 
     def __init__(self, client: socket.socket, server: socket.socket) -> None:
         self.lease_until_ms = 0
@@ -66,7 +66,7 @@ class Relay:
                     if self.ended.wait(LEASE_POLL_S):
                         return
                 target.sendall(buffer[:size])
-            if source is self._client:  # it may still read the last replies
+            if source is self._client:  # A half-closed client may still read the last replies.
                 target.shutdown(socket.SHUT_WR)
                 self.ended.wait(CLIENT_TIMEOUT_S)
         self.ended.set()
