@@ -1,10 +1,6 @@
-"""The shell around the core: feeds it events, carries out its effects in order.
+"""The runtime, which feeds events to the core and runs the core's effects in order.
 
-loop.py       one node's core, clock, timer, mesh and lane, in one asyncio loop
-lane.py       effects in order: persist before send
-store.py      the state directory
-executor.py   driver, member and fencing effects, in queues (queues.py, standing.py)
-local.py      this host's arrays and members
-handler.py    the requests of the control socket
-observe.py    what the core notifies: logs and the event stream
+Start with `loop.py`. It passes effects through `lane.py`, which persists state in `store.py`
+before it sends messages, and hands slow effects to `executor.py`. `handler.py` answers control
+requests, and `observe.py` turns the core's notifications into logs and events.
 """

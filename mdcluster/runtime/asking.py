@@ -1,7 +1,7 @@
-"""Who asks for what: as events tell it, and --history keeps it.
+"""Attribution of requests to users, for events and `--history`.
 
-A proposal's id may say who made it: `USER@HOST/...` (mdcadm), or the boot of a daemon. Other nodes
-take the user from there, so the daemon checks it against the credentials of the client.
+A proposal ID may begin with `USER@HOST/` (from mdcadm) or with a daemon's boot ID. Other nodes
+take the user from the ID, so the daemon checks the ID against the client's credentials.
 """
 
 import hashlib
@@ -20,9 +20,9 @@ DEVICES_MAX: Final = 256
 
 
 def asker(proposal: str, boots: Mapping[str, str]) -> str:
-    """``USER@HOST``, or the name of the node whose daemon it was; '' if it does not say.
+    """Return the `USER@HOST` or the node that made the proposal, or '' if the ID names neither.
 
-    boots: the names of nodes by their boot ids.
+    `boots` maps boot IDs to node names.
     """
     who, slash, _ = proposal.partition("/")
     if slash and "@" in who:
@@ -31,7 +31,10 @@ def asker(proposal: str, boots: Mapping[str, str]) -> str:
 
 
 def verified(proposal: str, caller: Caller, is_known: Callable[[str], bool]) -> str:
-    """The id, or a substitute if it names another user. A retry gets the same, on any node."""
+    """Return the proposal ID, or a substitute if the ID names a user other than the caller.
+
+    A retry gets the same substitute on every node.
+    """
     claim = asker(proposal, {})
     if not claim or is_known(proposal):
         return proposal
@@ -43,7 +46,7 @@ def verified(proposal: str, caller: Caller, is_known: Callable[[str], bool]) -> 
 
 
 def facts(verb: Verb, args: ChangeArgs, caller: Caller | None = None) -> Facts:
-    """What is asked for, of which array, device or node, and by whom."""
+    """Return the event fields for a request: the change, its array, device or node, and user."""
     steps = args.steps if isinstance(args, ManageArgs) else ()
     found: Facts = {"change": ", ".join(dict.fromkeys(step.verb for step in steps)) or verb.value}
     array = getattr(args, "array", None) or getattr(args, "name", None)

@@ -1,7 +1,7 @@
-"""Commits in words, as each node carries them out: the event `changed`.
+"""The `changed` event, which describes a commit in words.
 
-The writer alone tells that something was committed; this is told on every node, for those that
-change something that people see. Checkpoints of a pass do not.
+Only the writer emits `committed`. Every node emits `changed`, but only for commits that make a
+visible difference, which excludes sync checkpoints.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -17,9 +17,9 @@ WHAT_MAX: Final = 768
 
 
 class Changes:
-    """Compares each entry with the one before.
+    """Compares each commit with the previous commit of the same entry.
 
-    names: how nodes and devices are called now. boots: the node of each boot id that is known.
+    `names` returns the current names of nodes and devices. `boots` returns node names by boot ID.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class Changes:
         self._boots = boots
 
     def take(self, entry: Entry) -> None:
-        """It is being applied here; the same or an older one again tells nothing."""
+        """Emit `changed` for a commit that this node applies. Ignore repeated and older commits."""
         before = self._last.get(entry.key)
         if before is not None and entry.stamp <= before.stamp:
             return
@@ -56,6 +56,6 @@ class Changes:
 
 
 def _asked(before: Entry | None, entry: Entry) -> list[str]:
-    """The proposals that are new on its record."""
+    """Return the proposal IDs that `entry` records and `before` does not."""
     known = before.recent if before is not None else ()
     return [proposal for proposal in entry.recent if proposal not in known]

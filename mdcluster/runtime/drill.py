@@ -1,4 +1,4 @@
-"""`mdcadm --fence-drill`: a node falls silent on request, and the cluster must fence it.
+"""`mdcadm --fence-drill`: a node stops answering on request, and the cluster must fence it.
 
 The node only drops the core's messages, as a broken network would. So the drill takes the same
 path as a real failure, and needs no rule of its own.
@@ -25,8 +25,8 @@ SILENCE_MAX_S = 3600
 
 
 class Drill:
-    """limit_ms: by when fencing must have worked; None without fencing.
-    fall_silent: drops the core's messages for so many seconds."""
+    """Both sides of a fence drill. `limit_ms` returns the time allowed for fencing, or None if no
+    fencing is configured. `fall_silent` drops the core's messages for a number of seconds."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Drill:
         view = self._view()
         if view.cluster.voter(caller) is None:
             raise MdclusterError("only a voter may start a drill")
-        if view.role == views.WRITER:  # with a witness it would fence the others
+        if view.role == views.WRITER:  # With a witness, a silent writer would fence the others.
             raise MdclusterError(Hint("it is the writer; ", run_first("--transfer", NODE)))
         observe.tell("drill_started", {"by": views.names_of(view)[caller]})
         self._fall_silent(min(int(seconds), SILENCE_MAX_S))
@@ -76,7 +76,7 @@ class Drill:
         return f"{name} was fenced after {time.monotonic() - began_s:.0f} s"
 
     def _check(self, view: NodeView, node: NodeId) -> int:
-        """Returns the time limit in seconds."""
+        """Return the drill's time limit in seconds. Raise RequestError if the drill cannot run."""
         name, quorum, limit_ms = views.names_of(view)[node], views.quorum_of(view), self._limit_ms()
         voters = {voter.node for voter in view.cluster.voters}
         if node == view.me.node or view.me.node not in voters:

@@ -1,4 +1,4 @@
-"""Collects the evidence for health from the poll of the members and from the driver."""
+"""Collection of health measurements from the periodic member reads and from the driver."""
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -18,7 +18,7 @@ RESCAN_MAX_S: Final = 30.0
 
 
 class Evidence:
-    """Lives in the event loop."""
+    """The latest health measurements of every array. Use it only from the event loop."""
 
     def __init__(
         self,
@@ -30,14 +30,15 @@ class Evidence:
         self._registry = registry
         self._state_of = state_of
         self._arrays: dict[ArrayId, ArrayEvidence] = {}
-        self._notable: dict[ArrayId, ArrayEvidence] = {}  # so that a look costs nothing per array
+        # Only the arrays with problems, so that a health check need not visit every array.
+        self._notable: dict[ArrayId, ArrayEvidence] = {}
         self._missing = asyncio.Event()
 
     def polled(self, array: ArrayId, probes: Mapping[DeviceId, Probe]) -> None:
         if (state := self._state_of(array)) is None:
             return
         activity = None
-        with suppress(DriverError):  # the array does not run here
+        with suppress(DriverError):  # The array does not run on this node.
             activity = self._sampled.activity(array) if self._sampled else None
         one = self._arrays[array] = self._arrays.get(array) or ArrayEvidence()
         one.sample(state, probes, activity, boottime_ms())
@@ -61,7 +62,7 @@ class Evidence:
                 yield from one.waits(state, node, self._registry.returned)
 
     async def rescan(self) -> None:
-        """Look for unreadable members under other names, until cancelled."""
+        """Rescan devices while a member is unreadable, since its path may have changed."""
         while await self._missing.wait():
             pause_s = RESCAN_MIN_S
             while any(one.misses_members for one in self._notable.values()):

@@ -1,17 +1,16 @@
-"""Carries out what takes time: the driver, the members, fencing. Each ends as an event.
+"""Execution of the core's slow effects: driver calls, member I/O and fencing.
 
-Order (queues by key; work of different keys runs side by side):
+Each queue runs its work in order, and different queues run concurrently.
 
-* per array, one after the other: Apply, LeaveArray, PrepareDevices that stop and what forgets
-  them, Unblock, SampleStates, Activate, PinReads, SetBits, MergeBits, ZeroSlot, StartSync,
-  StopSync;
-* HoldRange and LimitSync start in that order, too, but what is behind does not wait for
-  their end: a hold drains writes that may need the next Apply, a copy runs for long. Only
-  StartSync waits for the steps of the sync before;
-* superblocks, probes, prepare rounds and fencing have queues of their own: a slow device
-  delays only what depends on it.
+* Each array has a queue for `Apply`, `LeaveArray`, prepared stops and their cancellation,
+  `Unblock`, `SampleStates`, `Activate`, `PinReads`, the bitmap effects, `StartSync` and `StopSync`.
+* `HoldRange` and `LimitSync` start from the array's queue but do not block it: the writes that a
+  suspension drains may need the next `Apply`, and a copy takes long. Only `StartSync` waits for
+  the steps of the previous sync.
+* Superblock writes, probes, prepare rounds and fencing have their own queues, so a slow device
+  delays only the work that depends on it.
 
-Whatever has an answer gets exactly one, also when the work ends in an error: the core counts.
+An effect with a completion event gets exactly one, even on error, because the core counts them.
 """
 
 import asyncio
@@ -109,7 +108,7 @@ THREAD_LOOK_S = 0.002
 
 
 class Executor:
-    """Effects in by :meth:`start`, events out by `feed`. Lives in the event loop."""
+    """Runs the effects passed to `start`, in the event loop, and passes their results to `feed`."""
 
     def __init__(
         self,
@@ -124,7 +123,7 @@ class Executor:
         reserving: Reserving | None = None,
         ownership: OwnershipWatch | None = None,
     ) -> None:
-        """inherited: arrays that the driver took over from an earlier process."""
+        """`inherited` lists the arrays that the driver took over from an earlier daemon process."""
         self._driver = driver
         self._gated = driver if isinstance(driver, GatedDriver) else None
         self._members = members
@@ -134,8 +133,9 @@ class Executor:
         self._queues = Queues(broken)
         self._arrays = StandingArrays(driver, applier, self._queues.put)
         self._ownership = ownership
-        self._unchecked = set(inherited)  # another cluster may have adopted them meanwhile
-        self._adopted: set[ArrayId] = set()  # their writes stay suspended until they have stopped
+        self._unchecked = set(inherited)  # Another cluster may have adopted these arrays.
+        # Writes to arrays that another cluster has adopted stay suspended until the arrays stop.
+        self._adopted: set[ArrayId] = set()
         if ownership is not None:
             ownership.on_adopted = self._on_adopted
             ownership.expected, ownership.on_overwritten = members.expected, self._on_overwritten
@@ -144,8 +144,8 @@ class Executor:
                 driver.check_sources_with(ownership.overwritten)
         for array in self._unchecked:
             self._arrays.inherit(array)
-        self._not_started: dict[ArrayId, str] = {}  # why the last StartSync failed
-        self._stops: dict[ArrayId, int] = {}  # StopSyncs so far: a LimitSync before one is void
+        self._not_started: dict[ArrayId, str] = {}  # the error of each array's last `StartSync`
+        self._stops: dict[ArrayId, int] = {}  # counts `StopSync`s, which cancel queued sync steps
         self.on_applied: Callable[[ArrayState], Awaitable[None]] | None = None
         self._starters = self._table()
         driver.listen(self)
@@ -160,7 +160,7 @@ class Executor:
     def member_failed(
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
     ) -> None:
-        """Called by the driver (DriverEvents)."""
+        """Pass a member failure from the driver to the core, unless this node was preempted."""
         failure = MemberFailed(array, device, why, doubt)
 
         async def unless_preempted() -> None:
@@ -173,11 +173,10 @@ class Executor:
             self._queues.put(("failed", array, device), unless_preempted)
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
-        """Called by the driver (BadSectorEvents)."""
         self._feed(BadSectors(array, found, device))
 
     async def _is_preempted(self) -> bool:
-        """Tells the core if so."""
+        """Return whether this node's reservation key was preempted, and notify the core if so."""
         path = await self._reserving.lockout() if self._reserving else ""
         if path:
             self._feed(Preempted(path))
@@ -197,14 +196,14 @@ class Executor:
         self._feed(MembersOverwritten(array, tuple(sorted(found.items()))))
 
     def start(self, effect: Effect) -> None:
-        """Begin, or queue, one effect. `QueueFullError` if too much waits."""
+        """Start or queue one effect. Raise `QueueFullError` if too much work is queued."""
         starter = self._starters.get(type(effect))
         if starter is None:
             raise TypeError(f"no effect for the executor: {effect!r}")
         starter(effect)
 
     def _table(self) -> dict[type[Effect], Callable[[Any], None]]:
-        """How each effect is started; see the rules at the head."""
+        """Return the function that starts each type of effect, in the queue that it belongs to."""
         members = self._members
         return {
             Apply: self._begin_apply,
@@ -272,7 +271,7 @@ class Executor:
         effect: E,
         failed: Callable[[str], Event],
     ) -> None:
-        """Work whose result is the event itself; failed: the event if it ends in an error."""
+        """Queue `call` and feed its result to the core. On error, feed `failed(message)`."""
 
         async def work() -> None:
             try:
@@ -291,7 +290,7 @@ class Executor:
         effect: E,
         answer: Callable[[str], Event],
     ) -> None:
-        """Work whose result is '', or why it could not be done."""
+        """Queue `call`, which returns an error message or '', and feed `answer(message)`."""
 
         async def work(effect: E) -> Event:
             return answer(await call(effect))
@@ -299,7 +298,7 @@ class Executor:
         self._put_event(key, work, effect, answer)
 
     def _launch(self, array: ArrayId, key: Hashable, work: Work) -> None:
-        """Start in the array's order, end in an order of its own."""
+        """Move `work` to the queue `key` once the array's queue has reached it."""
 
         async def start() -> None:
             self._queues.put(key, work)
@@ -309,7 +308,7 @@ class Executor:
     def _runs(self, array: ArrayId) -> bool:
         return self._arrays.runs(array)
 
-    # --- states ------------------------------------------------------------------------------
+    # --- commits and prepare rounds ----------------------------------------------------------
 
     def _begin_apply(self, effect: Apply) -> None:
         state = effect.entry.state
@@ -346,7 +345,7 @@ class Executor:
                 await self._gated.add_gates(array)
 
     async def _leave(self, effect: LeaveArray) -> None:
-        """An array that cannot be stopped by force takes the node with it: others count on it."""
+        """Stop the array. If a forced stop fails the node must exit, as its peers rely on it."""
         try:
             clean = await self._arrays.leave(effect.array, force=effect.force)
         except FORESEEN as error:
@@ -360,12 +359,12 @@ class Executor:
         op, array = effect.op, effect.array
         if effect.check_unused:
             key = ("prepare", op)
-            if not self._queues.busy(key):  # the writer repeats its question while md waits
+            if not self._queues.busy(key):  # The writer repeats its request while md is blocked.
                 self._put_text(key, self._why_in_use, array, lambda why: Prepared(op, why, (), ()))
         elif not effect.stopping and not effect.readonly:
             self._queues.put(array, partial(self._arrays.void_stops, array))
             if self._queues.busy(("prepare", op)):
-                return  # a repeated question would queue another scan
+                return  # A repeated request would queue another device scan.
             self._put_event(
                 ("prepare", op),
                 self._prepare,
@@ -378,7 +377,7 @@ class Executor:
             self._feed(Prepared(op, "too many stops are being prepared", (), ()))
 
     async def _prepare(self, effect: PrepareDevices) -> Prepared:
-        """An array that runs here may not take a new device now, nor (no claims) another shape."""
+        """Check that this node can use the claimed devices or, without claims, can reshape."""
         array, reshape = effect.array, not effect.claims
         changes = reshape or any(claim.nonce for claim in effect.claims)
         if changes and self._runs(array):
@@ -412,7 +411,8 @@ class Executor:
             entry, effect.projected, late_writes=effect.late_writes
         )
         if any(reason_of(why).code == Code.INVALID for _, why in failed):
-            await self._check_ownership(ArrayId(entry.key))  # the poll may be many seconds away
+            # Check now, because the next periodic check may be many seconds away.
+            await self._check_ownership(ArrayId(entry.key))
         if adopted := [why for _, why in failed if reason_of(why).code == Code.CONFLICT]:
             self._on_adopted(ArrayId(entry.key), adopted[0])
         if failed and await self._is_preempted():
@@ -437,7 +437,7 @@ class Executor:
         return NoncesWritten(effect.op, problem, nonces)
 
     async def _drop_nonces(self, effect: DropNonces) -> None:
-        """Without an answer: what is left behind is no superblock, and is written over."""
+        """Remove the nonces. A failure is only logged, since a leftover nonce is harmless."""
         try:
             await self._members.drop_nonces(effect.op)
         except FORESEEN as error:
@@ -446,7 +446,7 @@ class Executor:
             )
 
     def _begin_unblock(self, effect: Unblock) -> None:
-        """What is ahead of it in the array may be waiting for I/O that a gate holds."""
+        """Release the error gates in a separate queue: the array's queue may wait for their I/O."""
 
         async def release_gates(driver: GatedDriver) -> None:
             with self._logged("release an error gate", effect.array):
@@ -475,7 +475,7 @@ class Executor:
         await self._insist("activate", effect.array, activate)
 
     def _begin_hasten(self, effect: Hasten) -> None:
-        """It is for what is under way in the array. The core says it again and again."""
+        """Bypass the array's queue, whose current work `Hasten` is meant to end. Drop repeats."""
         key = (effect.array, "hasten")
         if not self._queues.busy(key):
             self._queues.put(key, partial(self._hasten, effect))
@@ -485,10 +485,10 @@ class Executor:
             if self._runs(effect.array):
                 await self._driver.hasten(effect.array, effect.failed, free=effect.free)
 
-    # --- holds and reads ---------------------------------------------------------------------
+    # --- suspended writes, pinned reads and read leases --------------------------------------
 
     def _hold_all(self, effect: HoldAll) -> None:
-        """At once: not behind anything that is under way in an array."""
+        """Suspend or resume the writes of every array, without waiting for the arrays' queues."""
         self._arrays.holding_all = effect.on
         for array in self._driver.arrays():
             if effect.on or self._ownership is None:
@@ -497,7 +497,7 @@ class Executor:
                 self._queues.put((array, "resume"), partial(self._resume_writes, array))
 
     async def _resume_writes(self, array: ArrayId) -> None:
-        """While this node had no lease, another cluster may have adopted the members."""
+        """Check ownership first: another cluster may have adopted the members during the outage."""
         await self._check_ownership(array)
         self._queue_hold_whole(array)
 
@@ -505,14 +505,14 @@ class Executor:
         self._queues.put((array, "all"), partial(self._hold_whole, array))
 
     async def _hold_whole(self, array: ArrayId) -> None:
-        """As it was said last: the array may have been started since this was queued."""
+        """Apply the latest `HoldAll`. The array may have started since this call was queued."""
         with self._logged("suspend all writes", array):
             if self._runs(array):
                 on = self._arrays.holding_all or array in self._adopted
                 await self._driver.hold_all(array, on)
 
     def _begin_allow_reads(self, effect: AllowReads) -> None:
-        """In a queue of its own: the array's may be stuck behind the commit that was missed."""
+        """Use a separate queue, because the array's queue may be stuck on a missed commit."""
         allow = partial(self._driver.allow_reads, effect.array, effect.until_ms)
         insist = partial(self._insist, "block reads", effect.array, allow)
         self._queues.put((effect.array, "reads"), insist)
@@ -528,11 +528,11 @@ class Executor:
         self._queues.put(array, start)
 
     async def _hold(self, effect: HoldRange, has_ended: Callable[[], bool]) -> None:
-        """An array that does not run here holds every range; it is remembered for its start."""
+        """Suspend a range. A stopped array succeeds at once, and gets the range when it starts."""
         array, clean, problem, hung = effect.array, True, "", False
         count = None
         try:
-            if self._runs(array) and has_ended():  # nobody would ever release this range
+            if self._runs(array) and has_ended():  # The core would never resume this range.
                 clean, problem = False, "the array was restarted"
             elif self._runs(array):
                 await self._driver.hold(array, effect.lo_sectors, effect.hi_sectors)
@@ -543,7 +543,7 @@ class Executor:
         self._feed(Held(array, effect.lo_sectors, effect.hi_sectors, clean, problem, hung, count))
 
     async def _is_clean(self, array: ArrayId) -> bool:
-        """Moving a range wakes md's thread, which may need this very CPU to go back to sleep."""
+        """Wait briefly for md's thread, which moving a range wakes and which may need this CPU."""
         for _ in range(THREAD_LOOKS):
             if (status := self._driver.status(array)).thread_idle:
                 return status.clean
@@ -553,8 +553,6 @@ class Executor:
     async def _pin_reads(self, effect: PinReads) -> None:
         pin_reads = partial(self._arrays.pin_reads, effect.array, effect.on, effect.avoid)
         await self._insist("pin reads", effect.array, pin_reads)
-
-    # --- bits --------------------------------------------------------------------------------
 
     async def _set_bits(self, effect: SetBits) -> None:
         array, problem, dirty = effect.array, "", 0
@@ -576,10 +574,8 @@ class Executor:
             problem = text_of(error)
         self._feed(BitsSet(array, effect.serial, dirty, problem))
 
-    # --- syncs -------------------------------------------------------------------------------
-
     async def _start_sync(self, effect: StartSync) -> None:
-        """Without an answer; if it did not begin, the first LimitSync tells why."""
+        """Start a sync. There is no completion event: the first `LimitSync` reports any error."""
         await self._queues.idle((effect.array, "sync"))
         self._not_started.pop(effect.array, None)
         try:
@@ -596,7 +592,7 @@ class Executor:
         array, serial = effect.array, effect.serial
         overwritten = await self._ownership.overwritten(array) if self._ownership else ""
         if self._stops.get(array, 0) != stops:
-            return  # a StopSync came after it
+            return  # A later `StopSync` has cancelled this step.
         if why := self._not_started.get(array, overwritten):
             self._feed(SyncReached(array, serial, 0, 0, 0, 0, why))
             return
@@ -629,9 +625,11 @@ class Executor:
         self._queues.put(effect.array, partial(self._stop_sync, effect))
 
     async def _stop_sync(self, effect: StopSync) -> None:
-        """Answered only when nothing is copied any more: others wait for that. The last step may
-        need what follows in the array to return: a hold, the release of a failed write. A host
-        whose md does not come back is given up, for all others wait for its word."""
+        """Stop the sync, and report `SyncStopped` only once all copying has ended.
+
+        The report is queued behind the last sync step, which may need later work in the array's
+        queue to finish. If md hangs, the core is told, because all other nodes wait for this one.
+        """
         again_s, hung = STOP_AGAIN_MIN_S, False
         while self._runs(effect.array):
             try:
@@ -652,10 +650,8 @@ class Executor:
 
         self._queues.put((effect.array, "sync"), answer)
 
-    # --- fencing -----------------------------------------------------------------------------
-
     def _begin_fence(self, effect: Fence) -> None:
-        """The core asks again while it waits; once at a time is enough."""
+        """Start fencing unless it is in progress. The core repeats `Fence` while it waits."""
         key = ("fence", effect.life)
         if not self._queues.busy(key):
             self._queues.put(key, partial(self._fence, effect))
@@ -672,15 +668,14 @@ class Executor:
             self._queues.put(key, read)
 
     async def _fence(self, effect: Fence) -> None:
-        """The core may ask again as soon as it hears: by then this is not under way any more."""
+        """Report the result after this queue is idle, so that an immediate retry is not dropped."""
         said = await self._fencing.fence(effect)
         asyncio.get_running_loop().call_soon(self._feed, said)
 
     async def _insist(self, what: str, array: ArrayId, call: Work) -> None:
-        """For what the core does not ask for again, and without which writes would wait for ever:
-        until md, which may be late with what came before, has done it.
+        """Retry `call` while md is slow. The core does not repeat it, and writes wait for it.
 
-        What is behind it in the array waits as well, so that a node whose md hangs is found out.
+        Later work in the same queue waits too, so the cluster notices a node whose md hangs.
         """
         pause_s, told = INSIST_MIN_S, ""
         while True:
@@ -701,7 +696,7 @@ class Executor:
 
     @contextmanager
     def _logged(self, what: str, array: ArrayId) -> Iterator[None]:
-        """For what has no answer: the core sees that it failed by what comes next."""
+        """Log and suppress an expected error of work that has no completion event."""
         try:
             yield
         except FORESEEN as error:
@@ -709,9 +704,10 @@ class Executor:
 
 
 def held_by_failure(status: ArrayStatus) -> str:
-    """What stands against `active` ('' for nothing).
+    """Return the reason why the array's writes must stay blocked, or '' if there is none.
 
-    Not write-pending itself, which is what `active` ends; nor I/O on committed-faulty members.
+    md's write-pending state is no reason, since activation ends it. Neither is I/O on members
+    whose failure is committed.
     """
     for member in status.members:
         if member.blocked or (member.unacknowledged_errors and not member.faulty):

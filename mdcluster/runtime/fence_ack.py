@@ -1,4 +1,4 @@
-"""mdcadm --fence-ack: it succeeds only once the writer has dropped the node."""
+"""`mdcadm --fence-ack`, which succeeds only once the writer has dropped the node."""
 
 import asyncio
 import time
@@ -20,14 +20,15 @@ REPEAT_S = 0.1
 async def confirm_fencing(
     word: str, look: Callable[[], NodeView], feed: Callable[[FenceAcked], None]
 ) -> str:
-    """The writer ignores a confirmation until it has given the node up, so it is repeated."""
+    """Confirm repeatedly, since the writer ignores this until it marks the node for fencing."""
     view = look()
     nodes, name = dead_nodes(word, view)
     known, end_s = _listed(view, nodes), time.monotonic() + DEADLINE_S
-    awaited = known & view.silent or known  # not an incarnation that has come back since
+    awaited = known & view.silent or known  # Do not wait for an incarnation that is answering.
     listed = known
     while True:
-        for node in nodes if listed <= known else ():  # nobody has confirmed a later incarnation
+        # The administrator's confirmation does not cover an incarnation that appeared later.
+        for node in nodes if listed <= known else ():
             feed(FenceAcked(node))
         if not awaited:
             return f"{name} runs no array, so it needs no fencing"
@@ -40,16 +41,16 @@ async def confirm_fencing(
 
 
 def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
-    """Whoever was met under that name, for the one that is meant may have been replaced."""
+    """Return all nodes seen under this name, since a host may have been replaced, and the name."""
     names = views.names_of(view)
     found = find_nodes(names, word)
     nodes, name = [node for node in found if node != view.me.node], names[found[0]]
     if not nodes:
         raise RequestError("a node cannot declare itself fenced; run --fence-ack on another node")
-    # The writer may wait for a life that a node had before: only it knows.
+    # Only the writer knows whether it waits for an earlier incarnation of a node that answers.
     awaited = any(w.cause is Cause.FENCING and name in w.by for w in view.waiting)
     answers = any(node in view.up and node not in view.suspects for node in nodes)
-    # The writer tells followers of every node that it waits for as a suspect.
+    # A follower can judge too, because the writer reports every awaited node as a suspect.
     if (view.role == views.WRITER or view.writer is not None) and answers and not awaited:
         drill = mdcadm("--fence-drill", name, risky=True)
         hint = Hint("stop it first; to have the cluster fence it as a test, run ", drill)
@@ -62,5 +63,5 @@ def dead_nodes(word: str, view: NodeView) -> tuple[list[NodeId], str]:
 
 
 def _listed(view: NodeView, nodes: list[NodeId]) -> set[Life]:
-    """Their incarnations that some array, or some later change, may wait for."""
+    """Return the incarnations of these nodes that may still write to a member."""
     return {life for life in views.listed_lives(view) if life.node in nodes}

@@ -1,4 +1,4 @@
-"""Forks that this node can see, kept up to date for `status`, `detail` and `why`."""
+"""Monitoring of the forked members that this node can see, for `status`, `detail` and `why`."""
 
 import asyncio
 import logging
@@ -20,14 +20,14 @@ RESCAN_MAX_S: Final = 60
 
 
 class ForkMonitor:
-    """Only reports: the checks that protect a forked member read the device themselves."""
+    """Reports forks. Safety does not depend on it: the checks for forks read the device again."""
 
     def __init__(self, forks: Forks) -> None:
         self._forks = forks
         self._found: tuple[ForkedMember, ...] = ()
 
     async def run(self) -> None:
-        """Scan at the start, and with backoff while an array lacks a member. Until cancelled."""
+        """Scan for forks at startup, and then with backoff while an array lacks a member."""
         before, pause_s, left_s = None, TICK_S, 0
         while True:
             await asyncio.sleep(TICK_S)
@@ -42,7 +42,7 @@ class ForkMonitor:
         return [state for state in states if isinstance(state, ArrayState)]
 
     def _doubts(self) -> set[object]:
-        """The members of every array that is not complete, or fails to start."""
+        """Return the members of every array that is incomplete or fails to start."""
         return {
             (member.device, member.state)
             for state in self._states()
@@ -53,7 +53,7 @@ class ForkMonitor:
         }
 
     async def refresh(self) -> None:
-        """A device that cannot be read keeps its last result."""
+        """Scan for forked members. A device that cannot be read keeps its previous result."""
         states = self._states()
         known, found = {one.seen.path: one for one in self._found}, []
         for seen in await self._forks.scan(states) if states else ():
@@ -68,7 +68,7 @@ class ForkMonitor:
         self._found = tuple(found)
 
     def _halves(self) -> dict[str, list[ForkedMember]]:
-        """By array UUID; without those that a commit since the scan has resolved."""
+        """Return the forked members by array UUID, except forks resolved since the last scan."""
         entries, halves = self._forks.entries(), dict[str, list[ForkedMember]]()
         for one in self._found:
             if (current := entries.get(one.commit.key)) and is_forked(one.commit, current):

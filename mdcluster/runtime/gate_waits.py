@@ -1,4 +1,4 @@
-"""What this node's error gates add to `--why`, `--detail` and the health checks."""
+"""Problems of this node's error gates, for `--why`, `--detail` and the health checks."""
 
 from collections.abc import Iterable, Iterator
 

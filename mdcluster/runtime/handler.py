@@ -1,7 +1,7 @@
-"""Answers the requests of the control socket: looks, or proposes and tells what became of it.
+"""Control socket handlers: queries read local state, and changes become proposals.
 
-A change carries the client's proposal id. The same id again is the same change, whatever was
-lost in between: what it meant is kept, and what became of it stands in the commits.
+Each change carries the client's proposal ID, so a retry never executes it twice. The handler
+caches the changes that an ID stood for, and the commits record which IDs were executed.
 """
 
 import asyncio
@@ -86,22 +86,22 @@ from mdcluster.runtime.shutdown import Shutdown
 from mdcluster.runtime.snapshots import LocalSnapshots
 
 KEPT_MAX: Final = 256
-"""Wishes of proposals that are remembered, for retries."""
+"""The number of recent requests whose changes are cached for retries."""
 LOOK_SHARE: Final = 0.02
-"""The share of the event loop's time that dating the waits may take."""
+"""The largest share of the event loop's time that status refreshes after events may take."""
 LOOK_S: Final = 0.1
-"""How soon after something has happened it is looked what that means."""
+"""The minimum delay between an event and the status refresh that it triggers."""
 HEALTH_S: Final = 1.0
 HEALTH_SHARE: Final = 0.002
-"""The share of an idle daemon's time that its periodic look at the health may take."""
+"""The largest share of an idle daemon's time that the periodic health check may take."""
 HEALTH_PAUSE_MAX_S: Final = FORGET_S / 3
-"""However long a look takes: peers would forget this node's problems, and report all as well."""
+"""The longest interval between health checks. Peers forget problems that are not repeated."""
 STATUSES_AT_ONCE: Final = 32
 """Reading sysfs for hundreds of arrays in one go would delay heartbeats."""
 FOLLOW_UP_S = 20.0
-"""How long a command waits for a commit that the writer adds to it."""
+"""How long a command waits for a follow-up commit that the writer makes on its own."""
 PROGRESS_S: Final = 0.25
-"""How often `wait` looks and tells."""
+"""The longest interval at which a waiting command rechecks the state and reports progress."""
 
 
 _NODE_VERBS: Final = (
@@ -114,7 +114,7 @@ _NODE_VERBS: Final = (
 
 
 class NodeVerbHandler(Protocol):
-    """For the verbs that address daemons instead of the cluster's state."""
+    """The handler of the verbs that address individual daemons instead of the cluster's state."""
 
     async def answer(self, args: Args, sink: ReplySink) -> None: ...
 
@@ -123,11 +123,11 @@ class NodeVerbHandler(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the handler looks at beside the core.
+    """The parts of the daemon that the handler uses besides the core.
 
-    reload: reads the files, or raises why not; returns what else is to be done. history: what
-    happened after this number. shown: returns when programs that look elsewhere see what is so now.
-    prepare_reload: returns when `reload` cannot get this node fenced, or raises why it could.
+    `reload` rereads the configuration and returns a note for the user. `prepare_reload` waits until
+    a reload cannot get this node fenced, or raises. `history` returns the events after a number.
+    `shown` waits until the mdstat copy shows the current state.
     """
 
     driver: MdDriver
@@ -147,7 +147,7 @@ class Surroundings:
 
 
 class Handler:
-    """For one daemon; `handle` is what :class:`mdcluster.control.server.ControlServer` calls."""
+    """The handler of one daemon's control requests. `ControlServer` calls `handle`."""
 
     node_verbs: NodeVerbHandler
 
@@ -160,7 +160,7 @@ class Handler:
         brief_view: Callable[[], NodeView] | None = None,
         slow_disk: Callable[[str], tuple[Waiting, ...]] = lambda _node: (),
     ) -> None:
-        """brief_view: `view` without the waits, which are costly."""
+        """`brief_view` is like `view`, but omits the waits, which are costly to compute."""
         self._runtime = runtime
         self._view = view
         self._brief = brief_view or view
@@ -183,7 +183,7 @@ class Handler:
         observe.observed.connect(self._observe)
 
     async def handle(self, request: Request, sink: ReplySink) -> None:
-        """Give the request its replies. MdclusterError: refused, with that text."""
+        """Answer the request through `sink`. Raise MdclusterError to refuse it."""
         verb, args = Verb(request.verb), parse_args(request)
         if request.dry_run:
             await self._foresee(verb, args, sink)
@@ -203,7 +203,7 @@ class Handler:
             assert isinstance(args, ChangeArgs)
             await self._asked(verb, args, sink)
 
-    # --- looking ---------------------------------------------------------------------------
+    # --- queries ---------------------------------------------------------------------------
 
     def _look(self, verb: Verb) -> Any:
         view = self._view() if verb is Verb.STATUS else self._brief()
@@ -257,7 +257,7 @@ class Handler:
         return self._last_conditions
 
     async def watch_health(self) -> None:
-        """Some waits become problems by their age alone, and no event says so."""
+        """Reassess health periodically, because a wait can become a problem by its age alone."""
         cost_s = 0.0
         while True:
             await asyncio.sleep(min(HEALTH_S + cost_s / HEALTH_SHARE, HEALTH_PAUSE_MAX_S))
@@ -266,14 +266,14 @@ class Handler:
             cost_s = time.thread_time() - began_s
 
     def snapshot(self) -> tuple[ClusterStatus, list[ArrayDetail]]:
-        """For the metrics: the arrays come without waits and local paths."""
+        """Return the cluster's and the arrays' status for metrics, without local device paths."""
         status, view, here = self._look(Verb.STATUS), self._brief(), views.Here(boottime_ms())
         found, details = self._conditions(), views.details(view, here, self._speeds)
         return status, [health.in_detail(one, found[ArrayId(one.uuid)]) for one in details]
 
     def mdstat(self, unreported: Iterable[ArrayState] = ()) -> MdstatData:
-        """All arrays, without what only the driver knows (clean or active: /proc/mdstat has
-        neither)."""
+        """Return the mdstat rows without querying the driver. `unreported` has the states that md
+        has applied but the core does not know as applied yet."""
         view, registry = self._brief(), self._around.registry
         view = replace(view, states=(*view.states, *unreported))
         here = views.Here(boottime_ms(), registry.paths, registry.numbers)
@@ -308,7 +308,7 @@ class Handler:
             await self._around.forks.refresh()
 
     def _why(self, view: NodeView) -> WhyData:
-        """All that waits, and since when."""
+        """Return all of this node's waits, each with its age."""
         around = self._around
         owned, strangers = around.registry.owned, around.driver.strangers
         found = views.why(view, self._runtime.persist_problem, owned, strangers, self._refused())
@@ -355,7 +355,7 @@ class Handler:
         sink.done("", await with_caches(detail._replace(waiting=waiting)))
 
     async def _wait(self, state: ArrayState, sink: ReplySink) -> None:
-        """Until no pass is under way or due."""
+        """Wait until no sync of the array is running or pending."""
         waited = False
         while sync := await self._pass_of(state.uuid, sink):
             waited = True
@@ -369,13 +369,13 @@ class Handler:
         sink.done("", Waited(waited))
 
     async def _pass_of(self, array: ArrayId, sink: ReplySink) -> SyncInfo | None:
-        """The pass under way or due. That there is none only the writer can say: this node may have
-        just started, and know an older state."""
+        """Return the running or pending sync. Only the writer can confirm that there is none,
+        because this node may have just started with an outdated state."""
         while True:
             view = self._view()
             views.note_progress(view, self._speeds, boottime_ms())
             known = next((s for s in views.states_of(view) if s.uuid == array), None)
-            if known is None:  # forgotten meanwhile
+            if known is None:  # The array has been removed from the cluster.
                 return None
             if sync := views.expected(view, known, self._speeds):
                 return sync
@@ -384,22 +384,23 @@ class Handler:
             except RequestError:
                 if all(wait.cause is not Cause.WRITER for wait in self._view().waiting):
                     raise
-                await self._news()  # and ask again, until there is one
+                await self._news()  # Retry until there is a writer.
             else:
                 return views.expected(view, newest, self._speeds)
 
     async def _newest(self, array: ArrayId, sink: ReplySink) -> ArrayState:
-        """As the writer has it: a dry run of a change that changes nothing tells it."""
+        """Fetch the writer's state of the array, by a dry run of a change that has no effect."""
         answer = await self._ask(Wondered(f"look/{uuid4()}", (MarkMembers(array),)), sink)
         if answer.plan is None:
             reason = reason_of(answer.text)
-            raise RequestError(Reason(reason.code, reason.cause))  # the hint is for changes
+            # Drop the hint, which applies only to real changes.
+            raise RequestError(Reason(reason.code, reason.cause))
         newest = answer.plan.outlooks[0].before
         assert isinstance(newest, ArrayState)
         return newest
 
     async def _news(self) -> None:
-        """Return when something has happened here, after a while in any case."""
+        """Wait for the next event on this node, or at most `PROGRESS_S`."""
         self._changed.clear()
         with suppress(TimeoutError):
             await asyncio.wait_for(self._changed.wait(), PROGRESS_S)
@@ -408,8 +409,8 @@ class Handler:
         return find_array(views.states_of(self._brief()), name)
 
     def _observe(self, kind: str, facts: observe.Facts) -> None:
-        """Something happened: who waits looks again."""
-        if kind == "health_changed":  # a look has told this
+        """Wake the waiting commands and schedule a status refresh."""
+        if kind == "health_changed":  # The status refresh itself emits this event.
             return
         if kind == "node_down":
             node = NodeId(str(facts["node"]))
@@ -422,8 +423,8 @@ class Handler:
             asyncio.get_running_loop().call_later(self._look_s, self._look_around)
 
     def _look_around(self) -> None:
-        """Note since when things are as they are; speeds are of what was seen. One look for all
-        that happens together: with many arrays it costs milliseconds, which the core needs."""
+        """Update health, timestamps and sync speeds. One refresh covers a burst of events, because
+        with many arrays it takes milliseconds away from the core."""
         self._looks = False
         if self._around.snapshots:
             self._around.snapshots.tend()
@@ -451,14 +452,14 @@ class Handler:
         )
 
     def _nodes_since(self, view: NodeView) -> Mapping[NodeId, int]:
-        """When each node came that is here now; looked at whenever something happens."""
+        """Update and return the Unix time at which each connected node was first seen."""
         here, now_s = view.up | {view.me.node}, int(time.time())
         self._since_s = {node: self._since_s.get(node, now_s) for node in here}
         return self._since_s
 
     def _updates(self, view: NodeView) -> Mapping[str, int]:
-        """When arrays had their newest commit, which the core cannot tell: it has no clock. Of one
-        without a commit since this daemon began it is not known."""
+        """Update and return the Unix time of each entry's latest commit, since the core has no
+        wall clock. Entries without a commit since this daemon started are missing."""
         stamps, before, now_s = views.stamps_of(view), self._stamps, int(time.time())
         new = {
             key: now_s
@@ -471,7 +472,7 @@ class Handler:
         return self._updated_s
 
     def _statuses(self, arrays: Iterable[ArrayId]) -> dict[ArrayId, ArrayStatus]:
-        """Of an array that just now comes or goes there may be none."""
+        """Return the driver's status of these arrays, omitting any that start or stop just now."""
         found = {}
         for array in set(arrays).intersection(self._around.driver.arrays()):
             with suppress(DriverError):
@@ -489,22 +490,22 @@ class Handler:
         return links
 
     def _refused(self) -> tuple[LinkStatus, ...]:
-        """One link of each node that has none with this one because of that."""
+        """Return one refused link for each node that has no working link to this node."""
         links = self._around.links()
         linked = {link.name for link in links if link.state is LinkState.UP}
         found = {x.name: x for x in links if x.refusal is not None and x.name not in linked}
         return tuple(found.values())
 
-    # --- changing --------------------------------------------------------------------------
+    # --- changes ---------------------------------------------------------------------------
 
     async def _asked(self, verb: Verb, args: ChangeArgs, sink: ReplySink) -> None:
-        """A change; who asks for it is told, and if it is refused."""
+        """Execute a change request, and emit events that name its user and any refusal."""
         facts = asking.facts(verb, args, sink.caller)
         if sink.caller is not None:
             args = args._replace(
                 proposal=asking.verified(args.proposal, sink.caller, self._is_known)
             )
-        if args.proposal not in self._kept:  # else it is asked again
+        if args.proposal not in self._kept:  # A retry emits no second event.
             observe.tell("asked", facts)
         try:
             if verb is Verb.FENCE_ACK and isinstance(args, NodeArgs):
@@ -556,12 +557,12 @@ class Handler:
         if proposal not in self._kept:
             await self._until_told(proposal, sink)
         retried = proposal in self._kept
-        if not retried and self._is_settled(proposal):  # asked before this daemon started
+        if not retried and self._is_settled(proposal):  # An earlier attempt was committed.
             data = await self._of_snapshot(verb, args, proposal)
             sink.done("already done", data or self._outcome(args))
             return
         if not retried and self._runtime.persist_problem:
-            # Nothing this node is asked for could be told from it before it can write again.
+            # This node cannot send a proposal until its journal is writable again.
             cause = f"{self._runtime.persist_problem}; run the command on another node"
             raise RequestError(Reason(Code.UNAVAILABLE, cause, legacy.NOTHING_CHANGED))
         wishes = await self._meant(verb, args, proposal)
@@ -574,14 +575,15 @@ class Handler:
         stopped = {s.uuid for s in states if s.uuid in starts and self._stopped_here(s)}
         note = deactivation_note(wishes[0], self._brief()) if verb is Verb.DEACTIVATE else ""
         note = note or "; ".join(wish.warning for wish in wishes if wish.warning)
-        # A client that goes leaves nothing half done: what was begun goes on.
+        # The task is shielded so that a client's disconnection leaves no request half done.
         each = asyncio.create_task(self._each(proposal, wishes, sink))
         self._going_on.add(each)
         each.add_done_callback(self._going_on.discard)
         answer = await asyncio.shield(each)
         if answer is not None and answer.state == "refused":
             raise RequestError(answer.text)
-        for wish in wishes[-1:] if verb is Verb.GROW else wishes:  # its last step has the result
+        # Only the last step of `--grow` produces the state to wait for.
+        for wish in wishes[-1:] if verb is Verb.GROW else wishes:
             await self._follow_up(wish, stopped)
         if verb is Verb.RESOLVE_FORK:
             await self._look_for_forks()
@@ -594,8 +596,8 @@ class Handler:
         return snapshots and await snapshots.after(verb, args, lambda: self._is_settled(proposal))
 
     async def _follow_up(self, wish: Wish, was_stopped: set[ArrayId]) -> None:
-        """Wait for the second commit: this node joins the array, a new bitmap is trusted, or every
-        node shows a new size."""
+        """Wait for the follow-up commit, by which this node joins the array, a new bitmap becomes
+        trusted, or a new size takes effect on every node."""
         change, me = wish.change, self._brief().me
         if isinstance(change, SetBitmap):
             if not await self._reaches(change.array, lambda x: x.trusts_bitmap == change.on):
@@ -619,7 +621,7 @@ class Handler:
                 raise RequestError(Reason(Code.OUTCOME_UNKNOWN, cause, hint))
 
     def _has_size_everywhere(self, change: SetSize, state: ArrayState) -> bool:
-        """The writer releases a commit once every node has applied it."""
+        """Return whether the size is final and all nodes have applied it, as `Release` proves."""
         view = self._brief()
         released, applied = dict(view.released).get(state.uuid, ZERO), dict(view.applied)
         is_everywhere = not state.running or released >= applied.get(state.uuid, ZERO)
@@ -627,7 +629,7 @@ class Handler:
         return has_size and is_everywhere
 
     async def _reaches(self, array: ArrayId, reached: Callable[[ArrayState], bool]) -> bool:
-        """Whether the state applied on this node gets there within FOLLOW_UP_S."""
+        """Return whether the locally applied state satisfies `reached` within `FOLLOW_UP_S`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FOLLOW_UP_S):
                 while not any(s.uuid == array and reached(s) for s in self._brief().states):
@@ -636,7 +638,7 @@ class Handler:
         return False
 
     async def _all_possible(self, proposal: str, wishes: tuple[Wish, ...], sink: ReplySink) -> None:
-        """Or none is made: the first would stand alone if the last is refused."""
+        """Dry-run all the changes first, so that a late refusal leaves no request half done."""
         changes = tuple(wish.change for wish in wishes)
         event = Wondered(f"before/{proposal}", changes, wishes[-1].force)
         answer = await self._ask(event, sink)
@@ -647,7 +649,7 @@ class Handler:
     async def _each(
         self, proposal: str, wishes: tuple[Wish, ...], sink: ReplySink
     ) -> Answer | None:
-        """One after the other, until one is refused; the last answer."""
+        """Propose the changes in order until one is refused, and return the last answer."""
         answer: Answer | None = None
         for number, wish in enumerate(wishes):
             part = _part(proposal, len(wishes) - 1 - number)
@@ -662,12 +664,12 @@ class Handler:
         return proposal in self._kept or any(self._stored(proposal))
 
     def _is_settled(self, proposal: str) -> bool:
-        """Whether it stands in a commit."""
+        """Return whether this node knows the proposal as committed."""
         return (proposal, True) in self._stored(proposal)
 
     def _stored(self, proposal: str) -> Iterator[tuple[str, bool]]:
-        """What stands in this node's entries of the request and its parts, and whether that is
-        committed: what this node alone has stored may come to nothing."""
+        """Yield each stored proposal ID of the request, and whether it is known to be committed.
+        An entry that only this node has stored may never be committed."""
         view = self._brief()
         for entry in [e for e in view.entries if proposal in "".join(e.recent)]:
             committed = dict(view.applied).get(entry.key, ZERO) >= entry.stamp
@@ -676,8 +678,7 @@ class Handler:
                     yield one, committed
 
     async def _until_told(self, proposal: str, sink: ReplySink) -> None:
-        """Until a writer has committed what was stored of it before this daemon began, or has
-        something else."""
+        """Wait until the writer commits or replaces the stored entries that name the proposal."""
         while not all(committed for _, committed in self._stored(proposal)):
             sink.waiting(
                 "the change is stored on this node; a writer must confirm whether it was committed"
@@ -685,7 +686,7 @@ class Handler:
             await self._news()
 
     async def _meant(self, verb: Verb, args: Args, proposal: str) -> tuple[Wish, ...]:
-        """What the proposal means: as it did the first time, if this is a retry."""
+        """Return the request's changes. A retry gets the same changes as the first attempt."""
         if proposal not in self._kept:
             wishes = await self._requests.wishes(verb, self._undone(args))
             self._kept[proposal] = ((verb, args), wishes)
@@ -700,8 +701,8 @@ class Handler:
         return wishes
 
     def _undone(self, args: Args) -> Args:
-        """Without the steps that stand in commits since before this daemon started: their members
-        are no longer as they were named. A word like `faulty` means what is left of it anyway."""
+        """Drop the steps that are already committed, whose devices may no longer match their names.
+        A request with a keyword such as `faulty` stays whole: it selects only remaining members."""
         if not isinstance(args, ManageArgs) or _has_words(args):
             return args
         every = range(1, len(args.steps))
@@ -711,7 +712,7 @@ class Handler:
         return args._replace(steps=args.steps[-left:])
 
     async def _foresee(self, verb: Verb, args: Args, sink: ReplySink) -> None:
-        """A dry run: the way of the change, up to where it would be proposed."""
+        """Answer a dry run, which builds and validates the changes without proposing them."""
         if not isinstance(args, ChangeArgs):
             raise RequestError(f"{verb} changes nothing, so it has no dry run")
         wishes: tuple[Wish, ...] = ()
@@ -737,7 +738,7 @@ class Handler:
         sink.done("nothing was changed", told)
 
     def names(self) -> Names:
-        """How nodes and devices are called now."""
+        """Return the current display names of nodes, devices and arrays."""
         view = self._brief()
         nodes = views.names_of(view)
         writer = self._runtime.me.node if view.role == views.WRITER else view.writer
@@ -775,9 +776,9 @@ class Handler:
         return with_paths(text, arrays, registry.paths, registry.former_paths)
 
     def _outcome(self, args: Args, wishes: tuple[Wish, ...] | None = None) -> Any:
-        """How far an array came that was created, adopted or assembled; which steps are done.
+        """Return the reply's data: the completed member steps, or the status of a started array.
 
-        wishes: None if they are not known any more.
+        `wishes` is None if the request's changes are no longer cached.
         """
         if isinstance(args, ManageArgs):
             if wishes is None:
@@ -795,14 +796,14 @@ class Handler:
         else:
             return None
         view = self._brief()
-        with suppress(RequestError):  # stopped again by somebody else, meanwhile
+        with suppress(RequestError):  # Another request may have removed the array meanwhile.
             state = find_array(views.states_of(view), name)
             return views.started(view, state, self._statuses((state.uuid,)).get(state.uuid))
         return None
 
 
 def _ratings(conditions: Mapping[ArrayId, health.Condition]) -> dict[ArrayId, Health]:
-    """Of the arrays that are not healthy."""
+    """Return the health rating of each array that has problems."""
     return {array: one.health for array, one in conditions.items() if one.problems}
 
 
@@ -815,6 +816,6 @@ def _managed(wishes: tuple[Wish, ...]) -> Managed:
 
 
 def _part(proposal: str, number: int) -> str:
-    """Ids of the changes of one request, counted from the last, which has the request's own:
-    once that one is done, all are."""
+    """Return the proposal ID for one change of a request. `number` counts back from the last
+    change, which gets the request's own ID, so a commit of that ID means that all are done."""
     return f"{proposal}/{number}" if number else proposal

@@ -1,8 +1,8 @@
-"""What happened, kept for `mdcadm --history`, also over restarts: bounded, and in nobody's way.
+"""The bounded event history for `mdcadm --history`, which survives restarts.
 
-Lines of JSON in the state directory, `history` and, once that is full, the one before it,
-`history.old`. A thread writes them, without a sync: after a loss of power the last ones may be
-missing; nothing that decides anything reads them. What the disk does not take is kept in memory.
+Events are JSON lines in the state directory's file `history`, which becomes `history.old` when it
+is full. A thread writes them without fsync, so a power loss may lose the last lines. No decision
+depends on them. Events that cannot be written remain available in memory.
 """
 
 import json
@@ -30,9 +30,9 @@ WAITING_MAX: Final = 1024
 CLOSE_S: Final = 1.0
 NUMBER_MAX: Final = 1 << 53
 _QUIET: Final = frozenset({"sync_moved", "committed", "health_changed"})
-"""Kinds that come often; what a commit has changed is told as `changed`."""
+"""Frequent events, which are not recorded. The `changed` event describes each commit instead."""
 _REPEATED: Final = frozenset({"apply_failed", "fence_started", "refused", "waiting"})
-"""Kinds that are told again while the same goes on; kept once, if nothing else was told."""
+"""Events that repeat while a condition lasts. Uninterrupted repetitions are recorded once."""
 REMEMBERED: Final = 32
 _NAMES: Final = ("time", "on", "array", "array_uuid", "node", "by")
 _LEFT_OUT: Final = (*_NAMES, "term", "name", "node_uuid", "seq", "serial")
@@ -41,7 +41,7 @@ log = logging.getLogger("mdcluster.history")
 
 
 class History:
-    """For one state directory, which the caller has locked. A sink of the event stream."""
+    """An event sink that records events in a state directory, which the caller has locked."""
 
     def __init__(self, state_dir: Path, term: Callable[[], int]) -> None:
         self._path = state_dir / FILE
@@ -57,7 +57,7 @@ class History:
         self._thread.start()
 
     def close(self) -> None:
-        """Let what waits be written, for a moment."""
+        """Wait up to `CLOSE_S` for the queued lines to be written."""
         self._lines.put(None)
         self._thread.join(CLOSE_S)
 
@@ -65,7 +65,7 @@ class History:
         return kind not in _QUIET
 
     def publish(self, kind: str, **fields: Any) -> None:
-        """Something happened: fields as those of an event line."""
+        """Record an event. `fields` are the same as in a line of the event stream."""
         text = _text(fields)[:TEXT_MAX]
         if kind not in _REPEATED:
             self._told.clear()
@@ -86,7 +86,7 @@ class History:
             self._lines.put(json.dumps(plain(entry), separators=(",", ":")).encode() + b"\n")
 
     def _is_known(self, *what: str) -> bool:
-        """Whether it was told of late; with other numbers it is the same."""
+        """Return whether this event was recorded recently, ignoring any numbers in its text."""
         known = tuple(re.sub(r"\d+", "#", part) for part in what)
         if known in self._told:
             return True
@@ -94,15 +94,13 @@ class History:
         return False
 
     def after(self, number: int) -> HistoryData:
-        """The entries after this number, and which there are."""
+        """Return one page of the entries after `number`, and the range of available numbers."""
         found = [entry for entry in self._kept if entry.number > number][:PAGE_MAX]
         first = self._kept[0].number if self._kept else 0
         return HistoryData(tuple(found), first, self._number)
 
-    # --- the thread ------------------------------------------------------------------------
-
     def _write_all(self) -> None:
-        whole = False  # a crash or a full disk may have left half a line at the end
+        whole = False  # A crash or a full disk may have left half a line at the end of the file.
         while (line := self._lines.get()) is not None:
             try:
                 self._write(line if whole else b"\n" + line)
@@ -124,7 +122,7 @@ class History:
 
 
 def _text(fields: dict[str, Any]) -> str:
-    """What it says beside the fields of their own."""
+    """Format the event fields that have no field of their own in `HistoryEntry`."""
     return details({key: value for key, value in fields.items() if key not in _LEFT_OUT})
 
 
@@ -137,7 +135,7 @@ def stored_entries(state_dir: Path) -> list[HistoryEntry]:
 
 
 def _read(path: Path) -> Iterator[HistoryEntry]:
-    """What can be read; a line that cannot (torn, or of another version) is left out."""
+    """Yield the file's entries, skipping lines that are torn or in an unknown format."""
     data = b""
     with suppress(OSError):
         data = read_bounded(path, 2 * FILE_MAX_BYTES, follow=False)

@@ -24,13 +24,14 @@ URGENT = (
     messages.PreVote,
     messages.RequestVote,
 )
-"""Not votes: each carries all entries, and surplus ones would delay the writer's first lease."""
+"""Messages that bypass the queue. Votes do not: each vote carries all entries, so surplus votes
+would delay the writer's first lease."""
 # An encoded message begins with a one-byte array header and its class name.
 _URGENT_TAGS = tuple(msgpack.packb(kind.__name__) for kind in URGENT)
 
 
 class Inbox:
-    """Payloads of peers in order of arrival. A retransmission of one that waits is dropped."""
+    """Peers' messages in order of arrival. A duplicate of a queued message is dropped."""
 
     def __init__(self, deliver: Callable[[str, bytes], None]) -> None:
         self._deliver = deliver
@@ -48,7 +49,7 @@ class Inbox:
             self._size_bytes += len(payload)
 
     def flush(self, node: str) -> None:
-        """Deliver what a departing peer sent, so that its next process is not credited with it."""
+        """Deliver a departing peer's messages now, so that none counts for its next daemon."""
         for item in [item for item in self._queue if item[0] == node]:
             self._take(item)
 

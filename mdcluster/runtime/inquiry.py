@@ -1,7 +1,7 @@
-"""Exchanges waits between nodes: on request for `mdcadm --why`, and unasked for their health.
+"""Exchange of wait reasons between nodes, on request for `mdcadm --why` and unasked for health.
 
-Nothing is decided here, so the exchange bypasses the core and the lane. It works without a writer
-and while a state directory hangs.
+The exchange decides nothing, so it bypasses the core and the effect queue. It works without a
+writer and while a state directory hangs.
 """
 
 import asyncio
@@ -23,12 +23,12 @@ from mdcluster.core.model import NodeId, Words
 DEADLINE_S = 1.0
 REPEAT_S = 1.5
 FORGET_S = 10.0
-"""In case the announcement that a node's waits have ended is lost."""
+"""A peer's waits expire after this time, in case the announcement of their end is lost."""
 UNASKED = 0
-"""The token of an announcement. Older daemons ignore it."""
-_KEYS_BYTES = 200  # allowance per wait; it also keeps their number below shape.ITEMS_MAX
+"""The token of a `WhyReply` that answers no request. Older daemons ignore such replies."""
+_KEYS_BYTES = 200  # JSON overhead per wait. It also keeps the wait count below `shape.ITEMS_MAX`.
 WAITS_MAX = 256
-"""Per answer, so that it fits in one message and in one control reply."""
+"""The most waits in one answer, which must fit in one message and in one control reply."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class WhyRequest:
 
 @dataclass(frozen=True, slots=True)
 class ShutdownRequest:
-    """Answered by a WhyReply with what is in the way. Unconfirmed, it only asks for that."""
+    """Stops a daemon if `confirmed`, or else only checks. A `WhyReply` lists the obstacles."""
 
     SINCE: ClassVar[int] = 5
 
@@ -77,7 +77,7 @@ Request = WhyRequest | ShutdownRequest
 
 
 class Inquiry:
-    """send: returns False if the peer is gone or too old. `local_waits` supplies the answers."""
+    """Exchanges waits with peers. `send` returns False if the peer is disconnected or too old."""
 
     def __init__(self, send: Callable[[NodeId, Request | WhyReply], bool]) -> None:
         self._send = send
@@ -89,7 +89,7 @@ class Inquiry:
         self._announced: tuple[float, list[object]] = (0.0, [])
 
     def announce(self, nodes: Iterable[NodeId], waits: tuple[Waiting, ...]) -> None:
-        """Tell the peers at each change, and again while there are any."""
+        """Send this node's waits to the peers when they change, and periodically while any last."""
         now_s, keys = time.monotonic(), [wait.key for wait in waits]
         then_s, before = self._announced
         if keys != before or (keys and now_s - then_s >= REPEAT_S):
@@ -98,13 +98,13 @@ class Inquiry:
                 self._reply(node, UNASKED, waits)
 
     def heard(self, nodes: Container[NodeId]) -> dict[NodeId, list[Waiting]]:
-        """The latest waits of these nodes."""
+        """Return the latest waits received from these nodes."""
         oldest_s = time.monotonic() - FORGET_S
         self._heard = {n: x for n, x in self._heard.items() if n in nodes and x[0] > oldest_s}
         return {node: waits for node, (_, waits) in self._heard.items()}
 
     async def ask(self, nodes: Iterable[NodeId]) -> dict[NodeId, list[Waiting]]:
-        """The waits of those nodes that answer in time."""
+        """Ask the nodes for their waits. Nodes that miss the deadline are left out."""
         answers = await self._ask(nodes, WhyRequest(_token()), DEADLINE_S)
         self._heard |= {node: (time.monotonic(), waits) for node, waits in answers.items()}
         return answers
@@ -148,7 +148,7 @@ class Inquiry:
         self._reply(node, request.token, await self.on_shutdown(node, request))
 
     def _reply(self, node: NodeId, token: int, waits: tuple[Waiting, ...]) -> None:
-        # The codec takes no subclass of str, such as a `Cause`.
+        # The codec rejects subclasses of `str`, such as `Cause`.
         plain = (wait._replace(cause=str(wait.cause)) for wait in _limited(waits))
         self._send(node, WhyReply(token, tuple(WaitRecord(*wait) for wait in plain)))
 
@@ -158,14 +158,14 @@ def _token() -> int:
 
 
 def _limited(waits: tuple[Waiting, ...]) -> Iterable[Waiting]:
-    """If there are too many, keep the oldest."""
+    """Return at most `WAITS_MAX` waits, preferring the oldest."""
     if len(waits) <= WAITS_MAX:
         return waits
     return sorted(waits, key=lambda wait: -wait.since_ms)[:WAITS_MAX]
 
 
 def for_reply(waits: tuple[Waiting, ...]) -> tuple[Waiting, ...]:
-    """As many as fit in a control reply. The most frequent cause is cut first."""
+    """Drop waits, starting with the most frequent cause, until the rest fit in a control reply."""
     while len(json.dumps(waits)) + _KEYS_BYTES * len(waits) > LINE_MAX_BYTES * 3 // 4:
         cause, count = Counter(wait.cause for wait in waits).most_common(1)[0]
         same = [wait for wait in waits if wait.cause == cause]
@@ -174,7 +174,7 @@ def for_reply(waits: tuple[Waiting, ...]) -> tuple[Waiting, ...]:
 
 
 def merged(own: WhyData, answers: Mapping[str, Iterable[Waiting]]) -> WhyData:
-    """This node's waits, then what the writer adds, then what other nodes add."""
+    """Merge the waits of this node, the writer and the other nodes, omitting duplicates."""
     found = list(own.waiting)
     for name in sorted(answers, key=lambda name: (name != own.writer, name)):
         keys, texts = {w.key for w in found}, {(w.subject, w.reason) for w in found}

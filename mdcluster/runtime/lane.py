@@ -1,16 +1,14 @@
-"""The one ordered lane through which the core's effects leave: persist before send.
+"""The ordered effect queue, which persists state before it sends the messages that rely on it.
 
-Rules of this file (the contract is at the head of :mod:`mdcluster.core.effects`):
+`mdcluster.core.effects` states the contract.
 
-* what stands behind a Persist waits until that is durable; urgent sends, the timer, the gate,
-  read leases and the watchdog's permission pass at once, and so do observations, needed most when
-  nothing can be stored;
-* one thread persists; all Persists that wait go into one fdatasync, for to be durable earlier
-  than asked harms nobody;
-* while the state directory refuses, the thread tries again, later each time, and nothing
-  behind passes; a disk that has not answered by a deadline counts as refusing until it does;
-* the lane is bounded. What it may drop when it is full are messages to peers, which the
-  network may drop as well; if that does not help the node stops.
+* An effect queued behind a journal write waits until that write is durable. Urgent sends and the
+  effects in `_AT_ONCE` bypass the queue. Notifications are among them, because they matter most
+  when the disk fails.
+* One thread writes the journal. Waiting records share one fdatasync: persisting early is safe.
+* A failed write is retried with backoff, and blocks the queue. A write that misses its deadline
+  counts as failed until it completes.
+* A full queue drops its messages to peers, as the network may. If it stays full, the node stops.
 """
 
 import asyncio
@@ -56,7 +54,7 @@ from mdcluster.runtime.store import (
 )
 
 LANE_MAX = 16_384
-"""Effects that wait behind a Persist."""
+"""The maximum number of effects that may wait behind a journal write."""
 CLOSE_S = 2.0
 
 _AT_ONCE = (
@@ -72,34 +70,34 @@ _AT_ONCE = (
 
 
 class LaneFullError(MdclusterError):
-    """More waits behind a state directory that does not store than this node may keep."""
+    """Too many effects are waiting for a write to the state directory."""
 
 
 class Journal(Protocol):
-    """Where Persists go (:class:`mdcluster.runtime.store.Store`); called in the lane's thread."""
+    """Durable storage for records, such as `Store`. It is called from the journal's thread."""
 
     def append(self, records: list[Record]) -> None: ...
 
 
 class LaneOwner(Protocol):
-    """Who made the lane. Called on the event loop's thread."""
+    """The callbacks of a `Lane`. They run on the event loop's thread."""
 
     def carry_out(self, effect: Effect) -> None:
-        """Start an effect whose turn has come. Must not block, must not raise."""
+        """Start an effect that has left the queue. This method must not block or raise."""
 
     def persisted(self, effect: PersistPromise | PersistEntry) -> None:
-        """This is durable, and its turn has come."""
+        """Note that the effect's record is durable, and that all earlier effects have started."""
 
     def persist_failed(self, why: str) -> None: ...
 
     def persist_recovered(self) -> None: ...
 
     def broken(self, error: BaseException) -> None:
-        """The lane has stopped for good: a bug, or it is full."""
+        """Note that the queue has stopped permanently, because of a bug or an overflow."""
 
 
 class Lane:
-    """Effects in, effects out, in order. Runs in one event loop; `start` it, `close` it."""
+    """The queue that starts effects in order, each after all earlier records are durable."""
 
     def __init__(
         self,
@@ -116,11 +114,11 @@ class Lane:
         self._owner = owner
         self._lane_max = lane_max
         self._waiting: deque[Effect | StartRecord] = deque()
-        self._unwritten: deque[Record] = deque()  # Persists in `_waiting` not yet being written
-        self._durable = 0  # Persists at the head of `_waiting` that are durable already
+        self._unwritten: deque[Record] = deque()  # queued records not yet given to the thread
+        self._durable = 0  # the number of records in `_waiting` that are already durable
         self._writing = 0
         self._deadline_s = deadline_s
-        self._deadline: asyncio.TimerHandle | None = None  # of what is being written
+        self._deadline: asyncio.TimerHandle | None = None  # the timeout of the current write
         self._failing = False
         self._closed = False
         self._passing = False
@@ -131,7 +129,7 @@ class Lane:
         self._writer.start(asyncio.get_running_loop())
 
     async def close(self) -> None:
-        """Give up what waits; the persisting thread has ended then, unless it hangs."""
+        """Discard the queued effects, and wait for the journal's thread to exit unless it hangs."""
         self._closed = True
         self._waiting.clear()
         self._unwritten.clear()
@@ -139,16 +137,15 @@ class Lane:
 
     @property
     def persisting(self) -> bool:
-        """Whether the thread that writes the journal is there; none begins after `close`."""
+        """Whether the thread that writes the journal is still running."""
         return self._writer.alive
 
     @property
     def depth(self) -> int:
-        """How many effects wait."""
         return len(self._waiting)
 
     def take(self, effects: Iterable[Effect]) -> None:
-        """Carry out, or queue, the effects of one step."""
+        """Start or queue the effects of one step of the core."""
         if self._closed:
             return
         for effect in effects:
@@ -164,14 +161,14 @@ class Lane:
             self._shed()
 
     def remember(self, record: StartRecord) -> None:
-        """Persist what the core knows nothing of, in turn."""
+        """Queue a journal record that does not come from the core."""
         if not self._closed:
             self._waiting.append(record)
             self._unwritten.append(record)
             self._write_next()
 
     def _pass(self) -> None:
-        """Let pass what waits for nothing. Not nested: what passes may bring new effects."""
+        """Start the effects that wait for no write. Effects may add more, so do not recurse."""
         if self._passing:
             return
         self._passing = True
@@ -201,7 +198,7 @@ class Lane:
         self._deadline = loop.call_later(self._deadline_s, self._unanswered)
 
     def _written(self, error: BaseException | None) -> None:
-        """The persisting thread has stored a batch, or will never store anything again."""
+        """Handle the end of a write. `error` is None, or the bug that has ended the thread."""
         if self._deadline is not None:
             self._deadline.cancel()
         if self._closed:
@@ -218,14 +215,14 @@ class Lane:
             self._owner.persist_recovered()
 
     def _unanswered(self) -> None:
-        """The thread hangs in a write, which may yet become durable; `_written` tells if so."""
+        """Report a write that missed its deadline. If it completes later, `_written` is called."""
         self._refused(
             f"the disk of the state directory has not answered for {self._deadline_s:g} s; this "
             "node neither votes nor acknowledges until it does: check the disk"
         )
 
     def _refused(self, why: str) -> None:
-        """The state directory refuses; the thread goes on trying."""
+        """Report the first failure of a journal write. The thread keeps retrying."""
         if not self._failing and not self._closed:
             self._failing = True
             self._owner.persist_failed(why)
@@ -257,7 +254,7 @@ def _record(effect: PersistPromise | PersistEntry) -> Record:
 
 
 class Persister:
-    """The thread that stores batches, one at a time, for as long as it takes."""
+    """The thread that writes batches to the journal, retrying each batch until it succeeds."""
 
     def __init__(
         self,
@@ -298,7 +295,7 @@ class Persister:
         self._stopping.set()
         self._batches.put(None)
         if self.alive:
-            # One that hangs in the kernel cannot be waited for; it ends with the process.
+            # The wait is limited, because a thread that hangs in the kernel may never exit.
             await asyncio.to_thread(self._thread.join, CLOSE_S)
 
     def _run(self) -> None:
@@ -306,9 +303,9 @@ class Persister:
             error: BaseException | None = None
             try:
                 self._retrying(self._journal.append, batch)
-            except StoreError:  # stopped while it was refused
+            except StoreError:  # `close` has interrupted the retries.
                 return
-            except Exception as bug:  # noqa: BLE001 - handed to the loop, which ends the node
+            except Exception as bug:  # noqa: BLE001 - the event loop gets it and stops the node
                 error = bug
             self._tell(functools.partial(self._written, error))
             if error is not None:

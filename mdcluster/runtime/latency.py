@@ -1,4 +1,4 @@
-"""Times the journal's writes, so that `mdcadm --why` can name a slow disk."""
+"""Timing of journal writes, so that `mdcadm --why` can name a slow disk."""
 
 import time
 from collections.abc import Callable
@@ -9,15 +9,15 @@ from mdcluster.runtime.lane import Journal
 from mdcluster.runtime.store import Record
 
 SLOW_S = 0.25
-"""Reported once two writes in a row took this long."""
+"""The disk is reported as slow once two consecutive writes have each taken this long."""
 STALLED_S = 1.0
-"""Reported as soon as one write takes this long."""
+"""The disk is reported as slow as soon as one write has been running this long."""
 FORGET_S = 90.0
-"""Longer than the interval between the periodic commits of an idle array."""
+"""How long slow writes stay reported. It exceeds the interval between an idle array's commits."""
 
 
 class TimedJournal:
-    """`append` runs in the lane's thread, `waiting` in the event loop."""
+    """A journal that times its writes. `append` runs in a thread, `waiting` in the event loop."""
 
     def __init__(
         self, journal: Journal, path: str, clock_s: Callable[[], float] = time.monotonic
@@ -28,7 +28,7 @@ class TimedJournal:
         self._clock_s = clock_s
         self._began_s: float | None = None
         self._ended_s = 0.0
-        self._took_s = (0.0, 0.0)  # the last two writes
+        self._took_s = (0.0, 0.0)  # the durations of the last two writes
 
     def append(self, records: list[Record]) -> None:
         began_s = self._began_s = self._clock_s()

@@ -1,6 +1,6 @@
-"""This host's arrays, as the executor sees them: brought to committed states, or left.
+"""Application of committed states to this host's arrays.
 
-Thin: what is decided is in :mod:`mdcluster.md.plan`, what is written in :mod:`mdcluster.members`.
+`mdcluster.md.plan` decides the steps, and `mdcluster.members` writes the metadata.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ from mdcluster.members.slots import slot_offset_sectors
 
 
 class LocalArrays:
-    """Brings the driver to committed states; :class:`mdcluster.runtime.ports.Applier`."""
+    """The `Applier` that brings the driver's arrays to committed states."""
 
     def __init__(
         self,
@@ -29,10 +29,10 @@ class LocalArrays:
         known: Iterable[ArrayState] = (),
         overwritten: OverwrittenSectors | None = None,
     ) -> None:
-        """known: the arrays as persisted when this process began.
+        """`known` has the array states that were in the journal when this process started.
 
-        A slot that one of them gives to this life may be in use, or have been, by an earlier
-        process of it: its bits may be the only ones that tell what differs.
+        An earlier process of this incarnation may have used the bitmap slots in those states.
+        Such a slot is not cleared, because it may be the only record of the chunks that differ.
         """
         self._me = me
         self._driver = driver
@@ -49,7 +49,7 @@ class LocalArrays:
         return self._me in state.running
 
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
-        """Once more, if need be: a plan carried out half goes on where it stopped."""
+        """Bring the array to `state`. A repeated call continues where a failed call stopped."""
         try:
             await self._apply(state, before_run)
         except DriverError:
@@ -93,20 +93,20 @@ class LocalArrays:
     async def _save_only_copies(
         self, state: ArrayState, status: ArrayStatus | None, paths: Mapping[DeviceId, str]
     ) -> None:
-        """Before the driver learns of a recovering member, or of a range that is unreadable."""
+        """Save the sectors that a recovery would overwrite although no other member has them."""
         in_use = (
             {m.device for m in status.members if m.role >= 0 and not m.faulty} if status else ()
         )
         new = difference(state.unreadable, status.unreadable if status else ())
         if self._driver.outlives_daemon and not any(m.by_bitmap for m in state.writable):
-            new = ()  # md has overwritten them already: only a re-add reads ahead
+            new = ()  # md has already overwritten the new ranges, except in a re-add.
         for device, path in paths.items() if self._overwritten else ():
             assert self._overwritten is not None
             spans = new if device in in_use else state.unreadable
             await self._overwritten.save(state, spans, {device: path})
 
     async def _own_slot(self, state: ArrayState, *, stale: bool) -> int:
-        """Where our bitmap slot lies; emptied before this life uses it for the first time."""
+        """Return the offset of this incarnation's bitmap slot, clearing it before its first use."""
         slot = state.slot_of(self._me)
         if slot is None:
             raise DriverError(f"array {state.name}: the commit lists no bitmap slot for this node")
@@ -118,7 +118,7 @@ class LocalArrays:
         return slot_offset_sectors(state, slot.index)
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
-        """Stop it; returns when nothing sent to its members can still land."""
+        """Stop the array, and return once no write to its members can still land."""
         if array not in self._driver.arrays():
             return True
         return await self._driver.stop(array, force=force)

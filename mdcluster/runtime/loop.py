@@ -1,14 +1,12 @@
-"""Feeds the core and carries out its effects: one asyncio loop, one step at a time.
+"""The event loop, which steps the core with one event at a time and runs its effects.
 
-Rules of this file:
+* The core's clock is CLOCK_BOOTTIME. Events wait in a queue until the core has started, because
+  it might otherwise vote too early, and while a step is running.
+* Effects go through `Lane`, which orders them behind journal writes.
+* A peer's message reaches the core only if the codec accepts all of it.
+* An exception in the core closes the write gate and stops the node.
 
-* the core is stepped with CLOCK_BOOTTIME, never before it was started (it might vote too early),
-  nor from within a step; what comes meanwhile waits;
-* the gate, the timer, urgent sends and observations are done at once, the rest in the lane's order;
-* nothing of what a peer sends reaches the core unless the codec accepts all of it;
-* a fault of the core (an assertion) shuts the gate and ends the node: it never guesses on.
-
-The step path makes no tasks and reads no files: an idle node costs a few steps a heartbeat.
+A step creates no tasks and reads no files, so an idle node costs only a few steps per heartbeat.
 """
 
 import asyncio
@@ -66,7 +64,7 @@ from mdcluster.wire.errors import LevelError, WireError
 log = logging.getLogger(__name__)
 
 PENDING_MAX = 8192
-"""Events that may wait while one step is under way."""
+"""The most events that may be queued while one step is running."""
 ASKERS_MAX = 1024
 NEVER_MS = 1 << 62
 
@@ -79,11 +77,11 @@ AnswerSink = Callable[[Answer], None]
 
 
 class CoreFaultError(MdclusterError):
-    """The core broke one of its own rules, or cannot go on; this node stops."""
+    """The core has violated an invariant or cannot continue, so this node stops."""
 
 
 class EffectStarter(Protocol):
-    """What takes time: :class:`mdcluster.runtime.executor.Executor`."""
+    """The interface of `Executor`, which runs the slow effects."""
 
     def start(self, effect: Effect) -> None: ...
 
@@ -91,10 +89,9 @@ class EffectStarter(Protocol):
 
 
 class Runtime:
-    """One running node. Make it, `attach` mesh and executor, `start`, wait for `ended`, `close`.
+    """One running node. Call `attach` and `start`, wait for `ended`, and then call `close`.
 
-    `ended` is set when the core has stopped in order, or when the node cannot go on; `fault`
-    then says why.
+    `ended` is set after a clean stop or a fatal error. `fault` holds the fatal error, if any.
     """
 
     def __init__(
@@ -111,8 +108,8 @@ class Runtime:
         watchdog: Feeder | None = None,
         clock_ms: Callable[[], int] = boottime_ms,
     ) -> None:
-        """write_deadline_ms: when a state directory that does not answer counts as refusing.
-        stalled_ms: a timer that comes so late is reported (frozen, suspended, overloaded)."""
+        """A journal write counts as failed after `write_deadline_ms`. A timer that fires more than
+        `stalled_ms` late is reported as a stall of the process or the host."""
         self.me = me
         self.core = core
         self.gate = gate
@@ -124,9 +121,9 @@ class Runtime:
         self.left_running: tuple[ArrayId, ...] = ()
         self.left: tuple[LeaveRecord, ...] = ()
         self.persist_problem = ""
-        self.formed = ""  # the UUID of the cluster, once it is stored here
+        self.formed = ""  # the cluster's UUID, or '' until this node has stored the cluster entry
         self.on_formed: Callable[[], None] = lambda: None
-        self.on_cluster: Callable[[], None] = lambda: None  # the cluster entry was stored
+        self.on_cluster: Callable[[], None] = lambda: None  # runs when the cluster entry is stored
         self.on_commit: Callable[[Entry], None] = lambda _: None
         self.on_effects: Callable[[list[Effect]], None] = lambda _: None
         self.access_witness: Callable[[AccessWitness], None] = lambda _: None
@@ -149,7 +146,7 @@ class Runtime:
         self.remote = RemoteCalls(me.node, self._send_inquiry)
         self._silent_until_ms = 0
         self._pending: deque[Event] = deque()
-        self._stepping = True  # not before `start`
+        self._stepping = True  # Events are only queued until `start` is called.
         self._timer = CoreTimer(clock_ms, self._on_timer)
         self._levels: dict[str, int] = {}  # the protocol version agreed with each peer
         self._encoded: tuple[tuple[Message, int] | None, bytes] = (None, b"")
@@ -168,8 +165,6 @@ class Runtime:
             Stopped: self._on_stopped,
         }
 
-    # --- life ----------------------------------------------------------------------------
-
     def attach(self, mesh: PeerMesh, executor: EffectStarter) -> None:
         self._mesh, self._executor = mesh, executor
 
@@ -180,7 +175,7 @@ class Runtime:
         self._step_all()
 
     async def close(self) -> None:
-        """Shut the gate, then stop everything that was started here."""
+        """Close the write gate, then stop the timer, the journal's thread and the executor."""
         self.gate.shut()
         self._timer.stop()
         self._inbox.clear()
@@ -196,11 +191,11 @@ class Runtime:
 
     @property
     def persisting(self) -> bool:
-        """Whether the journal may still be written, even after `close`: its disk hangs."""
+        """Whether the journal may still be written. After `close`, True means a write is hung."""
         return self._lane.persisting
 
     def remember(self, record: StartRecord) -> None:
-        """Persist what the core knows nothing of."""
+        """Persist a record that does not come from the core."""
         self._lane.remember(record)
 
     def fall_silent(self, seconds: float) -> None:
@@ -211,7 +206,7 @@ class Runtime:
         return bool(self._silent_until_ms) and self._clock_ms() < self._silent_until_ms
 
     def broken(self, error: BaseException) -> None:
-        """Something that must work does not: shut the gate, end the node."""
+        """Handle a fatal error: close the write gate and stop the node."""
         self.gate.shut()
         if self.fault is None:
             self.fault = error
@@ -219,10 +214,8 @@ class Runtime:
         self._timer.stop()
         self.ended.set()
 
-    # --- events --------------------------------------------------------------------------
-
     def feed(self, event: Event) -> None:
-        """Step the core with an event, now or right after the step under way."""
+        """Step the core with an event, now or right after the current step."""
         self._pending.append(event)
         if self._stepping:
             if len(self._pending) > PENDING_MAX:
@@ -245,7 +238,7 @@ class Runtime:
         return self.core.step(event, now_ms)
 
     def _tell_stalled(self, late_ms: int) -> None:
-        """The core should have been woken long ago; once for each time it asked for."""
+        """Report that the core's timer is overdue, once for each missed deadline."""
         if self._told_late_ms != self._timer.at_ms:
             self._told_late_ms = self._timer.at_ms
             why = "this process was frozen, the machine suspended or overloaded"
@@ -257,13 +250,13 @@ class Runtime:
             effects = step()
             self.on_effects(effects)
             self._lane.take(effects)
-        except Exception as error:  # noqa: BLE001 - whatever it is, this node must not go on
+        except Exception as error:  # noqa: BLE001 - the node must stop after any error here
             self.broken(error)
 
     def _on_timer(self) -> None:
         self.feed(Tick())
 
-    # From the mesh.
+    # --- callbacks of the mesh -----------------------------------------------------------
 
     def peer_up(self, node: str, boot_id: str, name: str, start: int, level: int = LEVEL) -> None:
         life = Life(NodeId(node), boot_id)
@@ -278,7 +271,7 @@ class Runtime:
         self.feed(PeerDown(NodeId(node)))
 
     def message(self, node: str, payload: bytes) -> None:
-        """A payload of a peer that is up. What the codec refuses is counted, said once, dropped."""
+        """Accept a connected peer's payload. An undecodable payload is counted and dropped."""
         if node in self.lives:
             self._inbox.put(node, payload)
 
@@ -305,13 +298,11 @@ class Runtime:
             return False
         return self._mesh.send(node, _codec(level).encode(message))
 
-    # From clients.
-
     def ask(self, event: Asked | Wondered, sink: AnswerSink) -> Callable[[], None]:
-        """Propose a change; `sink` gets every answer. Returns what ends the interest in them.
+        """Submit a proposal or a dry run, and return a function that unsubscribes `sink`.
 
-        Raises:
-            MdclusterError: it cannot be told to other nodes, or too many proposals wait already.
+        `sink` receives every answer. Raise MdclusterError if the request cannot be encoded for
+        other nodes, or if too many proposals are pending.
         """
         _check_told(event)
         proposal = event.proposal
@@ -334,10 +325,10 @@ class Runtime:
 
         return forget
 
-    # --- effects -------------------------------------------------------------------------
+    # --- effects, and callbacks of the effect queue --------------------------------------
 
     def carry_out(self, effect: Effect) -> None:
-        """Called by the lane when an effect's turn has come. Nothing is begun after a fault."""
+        """Start an effect that has left the effect queue, unless the node has failed."""
         if self.fault is not None:
             return
         starter = self._starters.get(type(effect))
@@ -346,7 +337,7 @@ class Runtime:
                 starter(effect)
             elif self._executor is not None:
                 self._executor.start(effect)
-        except Exception as error:  # noqa: BLE001 - e.g. a gate that would go back to an old term
+        except Exception as error:  # noqa: BLE001 - such as opening the write gate for an old term
             self.broken(error)
 
     def _send(self, effect: Send) -> None:
@@ -355,11 +346,11 @@ class Runtime:
             self.feed(Received(self.me, message))
             return
         key = message, self._levels.get(effect.to, LEVEL)
-        if self._encoded[0] != key:  # the same beat, or commit, goes to every peer
+        if self._encoded[0] != key:  # A heartbeat or commit is encoded once for all peers.
             try:
                 self._encoded = (key, _encode(*key))
             except LevelError:
-                return  # an older peer could not read it
+                return  # The peer's release is too old to decode this message.
         if self._mesh is not None and not self._is_silent():
             self._mesh.send(effect.to, self._encoded[1])
 
@@ -369,7 +360,7 @@ class Runtime:
         self._tell_commit(effect.entry)
 
     def _tell_commit(self, entry: Entry) -> None:
-        """Later, and on its own: whoever looks neither delays nor harms what is done with it."""
+        """Schedule `on_commit` separately, so that an observer cannot delay or break the commit."""
         asyncio.get_running_loop().call_soon(self.on_commit, entry)
 
     def _answer(self, effect: Answer) -> None:
@@ -382,9 +373,9 @@ class Runtime:
         self.ended.set()
 
     def persisted(self, effect: PersistPromise | PersistEntry) -> None:
-        """Called by the lane: this is durable. The birth of the cluster is news for HELLO.
+        """Notify the observers when a cluster entry is durable, since it is never applied to md.
 
-        Nothing more is done with the entry of the cluster; it counts as told from here on.
+        `on_formed` is called after bootstrap, because HELLO carries the cluster's UUID.
         """
         if not isinstance(effect, PersistEntry) or not isinstance(effect.entry.state, ClusterState):
             return
@@ -396,7 +387,8 @@ class Runtime:
 
     def persist_failed(self, why: str) -> None:
         self.persist_problem = why
-        for proposal in list(self._askers):  # what the writer tells waits in the lane, too
+        # The writer's replies are stuck in the effect queue, so tell the clients why they wait.
+        for proposal in list(self._askers):
             self._answer(Answer(proposal, "waiting", why))
         self.feed(PersistFailed(why))
 
@@ -412,7 +404,7 @@ def _codec(level: int) -> Codec:
 
 
 def _encode(message: Message, level: int = LEVEL) -> bytes:
-    """Only a dry run can be too long, by the number of its changes: it is refused then."""
+    """Encode a message. If the plan of a dry run is too large to send, send a refusal instead."""
     try:
         return _codec(level).encode(message)
     except WireError:
@@ -424,7 +416,7 @@ def _encode(message: Message, level: int = LEVEL) -> bytes:
 
 
 def _check_told(event: Asked | Wondered) -> None:
-    """What a client says reaches the core only as far as a peer would accept it, too."""
+    """Raise MdclusterError unless the codec can carry this client request to other nodes."""
     try:
         if isinstance(event, Asked):
             CODEC.encode(Propose(0, event.proposal, event.change, event.force))
@@ -437,12 +429,12 @@ def _check_told(event: Asked | Wondered) -> None:
 
 
 def _unforeseen(error: BaseException) -> BaseException | None:
-    """A bug gets its trace into the log, what is foreseen only its text."""
+    """Return the error if it is a bug, whose traceback belongs in the log, or else None."""
     return None if isinstance(error, MdclusterError) else error
 
 
 class CoreTimer:
-    """The core's one alarm, on the loop's clock. Setting it later costs nothing until it fires."""
+    """The core's single timer. Postponing it is cheap, because it is rearmed only when it fires."""
 
     def __init__(self, clock_ms: Callable[[], int], fire: Callable[[], None]) -> None:
         self._clock_ms = clock_ms
@@ -462,7 +454,7 @@ class CoreTimer:
             self._handle = None
 
     def set(self, at_ms: int) -> None:
-        """Fire at this time (or at once, if it has passed); replaces the earlier one."""
+        """Replace the deadline with `at_ms`. A deadline in the past fires at once."""
         self.at_ms = at_ms
         if self._handle is None or at_ms < self._armed_ms:
             self._arm()
@@ -477,11 +469,11 @@ class CoreTimer:
         self._handle = self._loop.call_later(delay_s, self._due)
 
     def _due(self) -> None:
-        """The loop's clock stands still in a suspended machine, so the core's is asked again."""
+        """Fire if the core's clock has reached the deadline, and otherwise rearm the timer."""
         self._handle = None
         if self._clock_ms() < self.at_ms:
             self._arm()
         else:
             self._fire()
-            if self._handle is None:  # no other time was asked for: nothing can be late
+            if self._handle is None:  # The core set no new deadline, so none can be missed.
                 self.at_ms = NEVER_MS

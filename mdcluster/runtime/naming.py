@@ -1,4 +1,4 @@
-"""Names for logs and events, in a time that does not grow with the number of arrays."""
+"""Name lookups for logs and events, whose cost does not grow with the number of arrays."""
 
 from mdcluster.core.model import NodeId
 from mdcluster.core.node import Node
@@ -8,20 +8,20 @@ from mdcluster.runtime.loop import Runtime
 
 
 def name_of(node: Node, uuid: str) -> str | None:
-    """Of a node or an array that is known now."""
+    """Return the name of the node or array with this UUID, or None if it is unknown."""
     state = node.replica.states.get(uuid) or node.ledger.array(uuid)
     return state.name if state else _node_names(node).get(NodeId(uuid))
 
 
 def boots(node: Node, runtime: Runtime) -> dict[str, str]:
-    """The names of the connected nodes, by boot id."""
+    """Return the names of this node and the connected nodes, by boot ID."""
     names = _node_names(node)
     lives = (runtime.me, *runtime.lives.values())
     return {life.boot_id: names.get(life.node, life.node) for life in lives}
 
 
 def commit_names(node: Node, registry: Registry) -> Names:
-    """Enough to describe a commit; a dry run needs more."""
+    """Return the names needed to describe a commit. They are not enough for a dry run."""
     return Names("the writer", _node_names(node), registry.paths, ())
 
 

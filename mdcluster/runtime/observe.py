@@ -1,8 +1,8 @@
-"""What happens, told to whoever looks: logs, the event stream, metrics. Never the commit path.
+"""Distribution of notifications to the log, the event stream and the metrics.
 
-One blinker signal, :data:`observed`; its sender is the kind ("writer_changed", ...), `facts` its
-names and values in order. Receivers are held weakly: keep them. What one of them raises is
-logged and harms nobody else.
+Notifications use one blinker signal, `observed`. The sender is the event's kind, such as
+"writer_changed", and `facts` has its fields. The signal references receivers weakly, so their
+owners must keep them alive. No commit depends on a receiver, whose exceptions are only logged.
 """
 
 import json
@@ -26,14 +26,14 @@ Facts = dict[str, str | int]
 REPEAT_S = 10.0
 SAID_MAX = 256
 LINES_MAX = 4096
-"""Lines of the log that wait to be written."""
+"""The most log lines that may wait to be written. Further lines are dropped."""
 CLOSE_S = 1.0
 
 observed = Signal("something happened on this node")
 
 _LOG = logging.getLogger("mdcluster")
 _QUIET = frozenset({"sync_moved", "committed", "health_changed"})
-"""Kinds that come often: logged at level debug."""
+"""Frequent events, which are logged at debug level."""
 _LOUD = frozenset(
     {
         "apply_failed",
@@ -59,18 +59,18 @@ _LOUD = frozenset(
 
 
 def tell(kind: str, facts: Facts) -> None:
-    """Hand an observation to all receivers."""
+    """Pass a notification to all receivers."""
     for receiver in observed.receivers_for(kind):
         try:
             receiver(kind, facts=facts)
-        except Exception:  # noqa: BLE001 - an observer's fault stays its own
+        except Exception:  # noqa: BLE001 - one receiver's bug must not affect the others
             _LOG.exception("an observer of %s failed", kind)
 
 
 class Log:
-    """Writes observations to the log, nodes by their names where they are known.
+    """Writes notifications to the log, with node names in place of UUIDs.
 
-    What repeats itself is said every REPEAT_S, with how often it was left out.
+    A repeated notification is logged once per `REPEAT_S`, with the number of omitted repetitions.
     """
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Log:
         observed.connect(self.receive)
 
     def name(self, node: NodeId, name: str) -> None:
-        """A node's name, from now on shown in place of its UUID."""
+        """Show `name` in place of the node's UUID from now on."""
         self._names[node] = name
 
     def receive(self, kind: str, facts: Facts) -> None:
@@ -97,7 +97,7 @@ class Log:
         _LOG.log(level, kind, extra={"facts": named})
 
     def _repeated(self, what: tuple[object, ...]) -> int | None:
-        """None: the very same was said a moment ago; else how often it was left out since."""
+        """Return None if the event is to be omitted, or else the number of repetitions omitted."""
         now_s = time.monotonic()
         said_s, count = self._said.pop(what, (-REPEAT_S, 0))
         quiet = now_s - said_s < REPEAT_S
@@ -108,7 +108,7 @@ class Log:
 
 
 class EventSink(Protocol):
-    """Where the event stream goes: :class:`mdcluster.control.server.ControlServer`."""
+    """A destination of the event stream, such as `ControlServer`."""
 
     def wanted(self, kind: str) -> bool: ...
 
@@ -116,12 +116,11 @@ class EventSink(Protocol):
 
 
 class EventStream:
-    """Publishes observations to the clients of the control socket.
+    """Publishes notifications to a sink, such as the clients of the control socket.
 
-    Each line says when (``time``, UTC) and where (``on``, a node's name). Nodes and arrays are
-    told by name; where the core has their UUID, that stands beside it (``node_uuid``, ...).
-
-    name_of: the name of a node or an array with this UUID, or None if there is none (any more).
+    Each event gets the fields `time` (UTC) and `on` (this node's name). Nodes and arrays appear by
+    name, with their UUIDs in `node_uuid` and `array_uuid`. `name_of` returns the name for a UUID,
+    or None if the UUID is unknown.
     """
 
     def __init__(self, sink: EventSink, on: str, name_of: Callable[[str], str | None]) -> None:
@@ -134,7 +133,7 @@ class EventStream:
         if not self._sink.wanted(kind):
             return
         told = {"time": utc(time.time()), "on": self._on, **facts}
-        if "key" in told:  # of an entry: an array's, or the cluster's
+        if "key" in told:  # An entry's key is an array's UUID or `CLUSTER_KEY`.
             told["array"] = told.pop("key")
         if told.get("array") == CLUSTER_KEY:
             del told["array"]
@@ -146,14 +145,14 @@ class EventStream:
 
 
 class _Formatter(logging.Formatter):
-    """What text and json share: `time level node event`, then facts or a text."""
+    """The base class of the text and JSON log formats."""
 
     def __init__(self, node: str) -> None:
         super().__init__()
         self.node = node
 
     def parts(self, record: logging.LogRecord) -> tuple[str, dict[str, Any]]:
-        """(event, facts). A plain log line is the event of its module, with a text."""
+        """Return the event's name and fields. An ordinary log line is named after its module."""
         facts = getattr(record, "facts", None)
         if facts is not None:
             return record.getMessage(), facts
@@ -164,7 +163,7 @@ class _Formatter(logging.Formatter):
 
 
 class TextFormatter(_Formatter):
-    """`2026-01-31T12:00:00.000Z info alpha writer_changed writer=beta term=3`."""
+    """Formats lines like `2026-01-31T12:00:00.000Z info alpha writer_changed writer=beta`."""
 
     def format(self, record: logging.LogRecord) -> str:
         event, facts = self.parts(record)
@@ -173,7 +172,7 @@ class TextFormatter(_Formatter):
 
 
 class JsonFormatter(_Formatter):
-    """One object a line: time, level, on (the node that logs), event, and the facts."""
+    """Formats each line as a JSON object of time, level, logging node, event name and fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         event, facts = self.parts(record)
@@ -182,15 +181,15 @@ class JsonFormatter(_Formatter):
 
 
 def _shown(value: object) -> str:
-    """Quoted if it would not read as one word."""
+    """Format a field's value, with quotes unless it is a single printable word."""
     text = str(value)
     plain = text and not any(c.isspace() or c in '"=' or not c.isprintable() for c in text)
     return text if plain else json.dumps(text, ensure_ascii=False)
 
 
 class _Apart(logging.Handler):
-    """Writes lines in a thread of its own: where nobody takes them (a full pipe, a terminal that
-    was stopped, a journal whose disk hangs) they are lost, and the node lives on."""
+    """A log handler that writes from its own thread. If the output blocks (a full pipe, a stopped
+    terminal, a hanging disk), lines are dropped and the node keeps running."""
 
     def __init__(self, fd: int) -> None:
         super().__init__()
@@ -210,14 +209,14 @@ class _Apart(logging.Handler):
                     line = line[os.write(self._fd, line) :]
 
     def close(self) -> None:
-        """At the end of the process: let what waits be written, for a moment."""
+        """Wait up to `CLOSE_S` for the queued lines to be written."""
         self._lines.put(None)
         self._thread.join(CLOSE_S)
         super().close()
 
 
 def log_to_stderr(node: str, format_: str, level: str) -> None:
-    """Set up logging of this process: ``text`` or ``json`` lines on standard error."""
+    """Send this process's log to standard error. `format_` is "text" or "json"."""
     handler = _Apart(sys.stderr.fileno()) if sys.stderr is not None else logging.NullHandler()
     handler.setFormatter(JsonFormatter(node) if format_ == "json" else TextFormatter(node))
     root = logging.getLogger()

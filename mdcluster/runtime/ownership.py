@@ -1,7 +1,7 @@
-"""Polls the members' headers: for adoption by another cluster, foreign writes, and health.
+"""Periodic reads of member headers, to detect adoption, foreign writes and unreadable members.
 
-Each node reads the members of its arrays itself, since its md writes without asking the writer.
-The writer also reads those of all other arrays.
+Each node reads the members of its own arrays, since its md writes without asking the writer.
+The writer also reads the members of all other arrays.
 """
 
 import asyncio
@@ -34,14 +34,14 @@ _Overwritten = dict[DeviceId, str]
 
 
 class _Found(NamedTuple):
-    """The threads that read the members of one array fill this in."""
+    """The results for one array, filled in by the threads that read its members."""
 
     overwritten: _Overwritten
     probes: dict[DeviceId, Probe]
 
 
 class _Member(NamedTuple):
-    """identity: None unless md has the member open."""
+    """A member to read. `identity` is None unless md has the member open."""
 
     device: DeviceId
     path: str
@@ -51,9 +51,9 @@ class _Member(NamedTuple):
 
 
 class OwnershipWatch:
-    """Lives in the event loop. The executor sets `on_adopted`, `expected` and `on_overwritten`.
+    """Polls the members. The executor sets `on_adopted`, `expected` and `on_overwritten`.
 
-    as_writer: all arrays while this node is the writer, else none.
+    `as_writer` returns all arrays while this node is the writer, and no arrays otherwise.
     """
 
     def __init__(
@@ -71,17 +71,19 @@ class OwnershipWatch:
         self._driver = driver
         self._registry = registry
         self._deadline_ms = deadline_ms
-        self._workers = Workers()  # a late read here must not fail a superblock write
+        # These threads are separate, so that a slow read cannot fail a superblock write.
+        self._workers = Workers()
         self.on_adopted: Callable[[ArrayId, str], None] = lambda _array, _why: None
         self.expected: Callable[[ArrayId], Mapping[DeviceId, Expected]] = lambda _array: {}
         self.on_overwritten: Callable[[ArrayId, _Overwritten], None] = lambda _array, _found: None
-        self._probes: dict[ArrayId, dict[DeviceId, Probe]] = {}  # a slow one ends after its turn
-        self._overwritten: set[ArrayId] = set()  # as last reported
+        # Results are kept between polls, because a slow read may complete after its poll.
+        self._probes: dict[ArrayId, dict[DeviceId, Probe]] = {}
+        self._overwritten: set[ArrayId] = set()  # arrays last reported to have overwritten members
         self._loop = asyncio.get_running_loop()
         ownership.on_refused = self._report_soon
 
     async def poll(self) -> None:
-        """Check all arrays in turn, until cancelled. Those that lack evidence come every time."""
+        """Check the arrays in rotation until cancelled. Arrays with problems are in every poll."""
         due: list[ArrayId] = []
         while True:
             await asyncio.sleep(POLL_S)
@@ -99,13 +101,13 @@ class OwnershipWatch:
                     self._evidence.polled(array, probes)
 
     async def check(self, array: ArrayId) -> None:
-        """Read the members that md has open now; an adoption is reported before this returns."""
+        """Read the members that md has open, and report any adoption before returning."""
         await self._check_opened(array)
 
     async def overwritten(self, array: ArrayId, sources: Collection[DeviceId] = ()) -> str:
-        """Check the array now. Returns the evidence of a foreign write to any member, or ''.
+        """Check the array now, and return a description of any foreign write to a member, or ''.
 
-        A member in `sources` must also answer, since a disk that is being formatted is slow.
+        A member in `sources` must also answer in time, since a disk being formatted is slow.
         """
         found = await self._check_opened(array)
         silent = (
@@ -116,7 +118,7 @@ class OwnershipWatch:
         return next(chain(found.overwritten.values(), silent), "")
 
     async def _check_opened(self, array: ArrayId) -> _Found:
-        """Unlike a batch, this waits for every read until its deadline."""
+        """Read the members that md has open, waiting for each read up to its deadline."""
         found = _Found({}, {})
         opened = (one for one in self._members(array, found) if one.identity is not None)
         await asyncio.gather(*map(self._check_member, opened))
@@ -147,8 +149,8 @@ class OwnershipWatch:
                 yield _Member(device, path, opened.get(device), expected.get(device), found)
 
     async def _check_batch(self, unread: deque[_Member]) -> None:
-        """One thread reads them all, since a hand-off costs more than a read. If a member holds
-        it up, the rest get a thread each."""
+        """Read all members in one thread, since a hand-off costs more than a read. If a member
+        blocks that thread, each remaining member gets its own thread."""
 
         def read_all() -> None:
             for member in _drain(unread):
@@ -169,18 +171,18 @@ class OwnershipWatch:
         began_s = time.monotonic()
         try:
             front = read_front(member.path)
-            took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(front[1]))  # for each read
+            took_ms = (time.monotonic() - began_s) * 1000 / (1 + len(front[1]))  # mean per read
             probe = Probe(self._examine(member, front), took_ms)
         except MembersError:
             probe = Probe("it is gone")
         except MetadataError as error:
             probe = Probe(error.what)
-            self._is_adopted(member)  # the header may be readable without the superblock
+            self._is_adopted(member)  # The header may be readable although the superblock is not.
         member.found.probes[member.device] = probe
 
     def _examine(self, member: _Member, front: tuple[bytes, list[bytes]]) -> str:
-        """Why the read is no evidence, or ''. The core deals with an open member that others
-        have written to."""
+        """Return why the device is not the expected member, or ''. Adoption of an open member and
+        foreign writes to it are not returned, but reported to the core."""
         if self._is_adopted(member, front[1]):
             return "another cluster has adopted it" * (member.identity is None)
         why = foreign_write(member.path, member.expected, front) if member.expected else ""
@@ -209,7 +211,7 @@ class OwnershipWatch:
 
 
 def _drain(members: deque[_Member]) -> Iterator[_Member]:
-    """Safe while another thread drains it too."""
+    """Yield and remove the members. Several threads may drain the same deque at once."""
     with suppress(IndexError):
         while True:
             yield members.popleft()

@@ -1,4 +1,4 @@
-"""What the runtime needs of the parts it puts together, as small Protocols."""
+"""The interfaces through which the runtime uses the other components."""
 
 from typing import Protocol
 
@@ -9,7 +9,7 @@ from mdcluster.md.plan import BeforeRun
 
 
 class Core(Protocol):
-    """The deciding part: :class:`mdcluster.core.node.Node`."""
+    """The state machine that makes all decisions, implemented by `mdcluster.core.node.Node`."""
 
     def start(self) -> list[Effect]: ...
 
@@ -17,33 +17,33 @@ class Core(Protocol):
 
 
 class Applier(Protocol):
-    """Brings the local md to a committed state, or ends an array here."""
+    """Brings the local md arrays to committed states, and stops them."""
 
     async def apply(self, state: ArrayState, before_run: BeforeRun) -> None:
-        """:class:`mdcluster.errors.MdclusterError` if something stands against it.
+        """Bring the array to `state`, or raise MdclusterError.
 
-        before_run: called if it starts the array, before anybody can use it.
+        If this starts the array, `before_run` is called before applications can use it.
         """
 
     def wants(self, state: ArrayState) -> bool:
-        """Whether this node runs the array in that state."""
+        """Return whether this node has to run the array in `state`."""
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
-        """Stop the array; True if every write was finished on every member.
+        """Stop the array, and return True if every write completed on every member.
 
-        Returns when nothing that was sent to a member can still land, however long that takes.
-        Without force: :class:`mdcluster.md.driver.ArrayBusyError` while it is in use.
+        This waits without a time limit until no write to a member can still land. Without `force`,
+        it raises `ArrayBusyError` if the array is in use.
         """
 
 
 class Fencing(Protocol):
-    """The providers, in order: :class:`mdcluster.fence.chain.FenceChain`."""
+    """The ordered list of fence providers, implemented by `FenceChain`."""
 
     async def fence(self, ask: Fence) -> Fenced | FenceWaits: ...
 
 
 class Feeder(Protocol):
-    """This host's watchdog: :class:`mdcluster.fence.watchdog.Watchdog`."""
+    """This host's watchdog, implemented by `mdcluster.fence.watchdog.Watchdog`."""
 
     def allow(self, until_ms: int) -> None: ...
 
@@ -51,7 +51,7 @@ class Feeder(Protocol):
 
 
 class PeerMesh(Protocol):
-    """The mesh, as far as messages go: :class:`mdcluster.mesh.mesh.Mesh`."""
+    """The part of `mdcluster.mesh.mesh.Mesh` that handles messages."""
 
     def send(self, node: str, payload: bytes) -> bool: ...
 

@@ -1,4 +1,4 @@
-"""Work in order, per key: one task for each key that has work, none for those without."""
+"""Work queues by key. Each non-empty queue has one task, which runs its work in order."""
 
 import asyncio
 from collections import deque
@@ -11,15 +11,15 @@ Work = Callable[[], Awaitable[None]]
 QUEUE_MAX = 1024
 KEYS_MAX = 16_384
 BURST_MAX = 8
-"""With more keys at work than this, tasks start one at a time."""
+"""When more queues than this have work, their tasks start one per event loop iteration."""
 
 
 class QueueFullError(MdclusterError):
-    """More work was asked for than this node may keep: what should finish does not."""
+    """A queue has overflowed, which means that earlier work is stuck."""
 
 
 class Queues:
-    """`broken` is told what work raised; work handles by itself what is foreseen."""
+    """The queues. Work must handle its expected errors: any exception is passed to `broken`."""
 
     def __init__(self, broken: Callable[[BaseException], None]) -> None:
         self._broken = broken
@@ -29,11 +29,7 @@ class Queues:
         self._at_turnstile = 0
 
     def put(self, key: Hashable, work: Work) -> None:
-        """Start `work` when what was put under this key before has completed.
-
-        Raises:
-            QueueFullError: too much waits already.
-        """
+        """Run `work` after all earlier work of this key. Raise `QueueFullError` on overflow."""
         waiting = self._work.get(key)
         if waiting is None:
             if len(self._work) >= KEYS_MAX:
@@ -49,7 +45,7 @@ class Queues:
         return key in self._work
 
     async def idle(self, key: Hashable) -> None:
-        """Return when nothing is under way or waits under this key."""
+        """Wait until the queue for this key is empty."""
         task = self._tasks.get(key)
         if task is not None:
             await asyncio.wait([task])
@@ -62,14 +58,14 @@ class Queues:
             while waiting:
                 await waiting[0]()
                 waiting.popleft()
-        except Exception as error:  # noqa: BLE001 - handed to the owner, which ends the node
+        except Exception as error:  # noqa: BLE001 - the owner gets it and stops the node
             self._broken(error)
         finally:
             del self._work[key], self._tasks[key]
 
     async def _wait_for_turn(self) -> None:
-        """A lost lease starts work for every array. In one turn of the event loop that would hold
-        up the heartbeats, and so cost the next lease too."""
+        """Start one task per event loop iteration. A lost lease queues work for every array, and
+        starting it all at once would delay the heartbeats and lose the next lease too."""
         self._at_turnstile += 1
         try:
             async with self._turnstile:
@@ -78,7 +74,7 @@ class Queues:
             self._at_turnstile -= 1
 
     async def close(self) -> None:
-        """Cancel what is under way and wait for its end."""
+        """Cancel the running work and wait for it to end."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.cancel()

@@ -1,6 +1,6 @@
-"""Calls to another node's daemon that do not concern the core, such as `mdcadm --doctor`.
+"""Remote calls to another node's daemon, for commands such as `mdcadm --doctor`.
 
-They bypass the core and the lane, so they work without a writer. Results travel as JSON.
+The calls bypass the core and the effect queue, so they need no writer. Results travel as JSON.
 """
 
 import asyncio
@@ -21,11 +21,11 @@ from mdcluster.wire.schema import BYTES_MAX_BYTES
 log = logging.getLogger(__name__)
 
 RESULT_MAX_BYTES = LINE_MAX_BYTES * 3 // 4
-"""So that a result fits in a control reply."""
+"""The size limit of a result, which must fit in a control reply."""
 SERVED_MAX = 64
 
 Method = Callable[[NodeId, str], Awaitable[Any]]
-"""Gets the caller and the argument. Raises MdclusterError to refuse."""
+"""A remote method. It takes the calling node and an argument, and refuses by MdclusterError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class CallReply:
 
 
 class RemoteCalls:
-    """send: returns False if the peer is gone or too old."""
+    """Makes and serves remote calls. `send` returns False if a peer is disconnected or too old."""
 
     def __init__(self, me: NodeId, send: Callable[[NodeId, CallRequest | CallReply], bool]) -> None:
         self.methods: dict[str, Method] = {}
@@ -57,7 +57,7 @@ class RemoteCalls:
         self._serving: set[asyncio.Task[None]] = set()
 
     async def call(self, node: NodeId, method: str, argument: str, deadline_s: float) -> Any:
-        """The result as JSON values. Raises MdclusterError. The node may be this one."""
+        """Call a method on any node, even this one. Return JSON values or raise MdclusterError."""
         request = CallRequest(secrets.randbits(62), method, argument)
         try:
             async with asyncio.timeout(deadline_s):

@@ -1,4 +1,4 @@
-"""Keeps persistent reservations in step with the members of the cluster's arrays."""
+"""Maintenance of persistent reservations on the members of the cluster's arrays."""
 
 import asyncio
 import logging
@@ -16,24 +16,25 @@ log = logging.getLogger(__name__)
 
 POLL_S = 1.0
 PACE_S = 0.05
-"""For each member, so that many members are checked less often."""
+"""The polling period is at least this long per member, to limit the load with many members."""
 _CPU_SHARE = 0.08
-"""The checks run at real-time priority, so a slow host makes them less often."""
+"""The share of a CPU that polling may take. It is limited because it runs at real-time priority."""
 _POLL_MAX_S = 10.0
 
 
 class Reserving:
-    """The executor's and the registry's hooks. Devices that are not listed are left alone."""
+    """Reservation hooks for the executor and the registry. They skip unconfigured devices."""
 
     def __init__(self, registrations: Registrations, registry: Registry) -> None:
         self._registrations = registrations
         self._registry = registry
         self.lockout = registrations.lockout
-        self.problems: dict[DeviceId, str] = {}  # why a member could not fence
+        self.problems: dict[DeviceId, str] = {}  # why fencing by reservation would fail on a member
         registry.after_look = self._after_look
 
     async def _after_look(self, seen: Look) -> Look | None:
-        """A reserved member cannot even be identified before this host has registered."""
+        """Register this host's key on a scanned member. Return None to have the device read again,
+        since a reserved disk cannot be identified before this host has registered."""
         if not self._registrations.covers(seen.path):
             return seen
         member = seen.superblock is not None and seen.superblock.guarded
@@ -46,7 +47,7 @@ class Reserving:
         return None if locked else seen
 
     async def register(self, claims: Sequence[Claim], *, running: bool) -> str:
-        """Before this node says that it can use these devices: empty, or why it cannot."""
+        """Register this host's key on the claimed devices. Return an error message, or ''."""
         try:
             for claim in claims:
                 for path in self.paths_of([claim.device]):
@@ -62,7 +63,7 @@ class Reserving:
         users: Callable[[DeviceId], Collection[NodeId]] = lambda _: (),
         in_use: Callable[[], Iterable[DeviceId]] = tuple,
     ) -> None:
-        """Until cancelled. in_use: the members on which this node may register again now."""
+        """Keep the `wanted` members reserved, and this node registered on the members `in_use`."""
         while True:
             mine, reserved = set(in_use()), set(wanted())
             devices = sorted(mine | reserved)

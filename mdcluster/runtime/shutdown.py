@@ -1,4 +1,4 @@
-"""mdcadm --shutdown: stop every daemon, but only if no node has an array open."""
+"""`mdcadm --shutdown`, which stops every daemon, but only if no node has an array open."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -41,13 +41,13 @@ class Shutdown:
         view, found = self._view(), []
         names = {state.uuid: state.name for state in views.states_of(view)}
         for array in self._driver.arrays():
-            with suppress(DriverError):  # it has just stopped
+            with suppress(DriverError):  # The array has just stopped.
                 if why := await self._driver.why_in_use(array):
                     found.append(Waiting(view.name, f"{names.get(array, array)}: {why}"))
         return tuple(found)
 
     async def plan(self) -> PlanData:
-        """RequestError if a node stands in the way."""
+        """Return the shutdown plan. Raise RequestError if any node prevents the shutdown."""
         view = self._view()
         if view.cluster.level < ShutdownRequest.SINCE:
             cause = f"--shutdown needs feature level {ShutdownRequest.SINCE}"
@@ -64,7 +64,7 @@ class Shutdown:
         return PlanData(view.name, (ChangePlan("Shutdown", nodes),), risks=risks)
 
     async def stop_peers(self) -> None:
-        """This node has to follow at once: without a quorum its watchdog is not fed."""
+        """Stop the peers. Stop this node right afterwards: its watchdog needs a quorum."""
         if found := await self._ask_peers(confirmed=True):
             names = ", ".join(wait.subject for wait in found)
             cause = f"the shutdown was not confirmed by {names}"

@@ -1,7 +1,7 @@
-"""Assembles and stops snapshots on this node.
+"""Assembly and stopping of snapshots on this node.
 
-A snapshot runs here only while the committed state lists this node as a reader, which is what
-keeps `--rejoin` from overwriting it: it starts after that commit, and stops before the next.
+`--rejoin` does not overwrite a snapshot that has committed readers. A snapshot therefore starts
+only after the commit that adds this node as a reader, and stops before the commit that removes it.
 """
 
 import asyncio
@@ -27,19 +27,19 @@ from mdcluster.runtime.standing import FORESEEN
 log = logging.getLogger(__name__)
 
 WAIT_S: Final = 20.0
-"""For what follows a commit; below the time for which a client accepts silence."""
+"""How long to wait for the effects of a commit. It is shorter than the client's reply timeout."""
 POLL_S: Final = 0.05
 
 
 async def inherit_arrays(driver: MdDriver, known: Sequence[ArrayState]) -> tuple[ArrayId, ...]:
-    """`MdDriver.inherit` with the snapshots, which the core must not take for arrays."""
+    """Have the driver take over running arrays and snapshots, and return only the arrays."""
     snapshots = {s.snapshot.uuid: snapshot_array(s) for s in known if s.snapshot}
     found = await driver.inherit([*known, *snapshots.values()])
     return tuple(array for array in found if array not in snapshots)
 
 
 class LocalSnapshots:
-    """The local steps before and after the commit of a request."""
+    """The local steps before and after the commit of a snapshot request."""
 
     def __init__(self, driver: MdDriver, members: Members, view: Callable[[], NodeView]) -> None:
         self._driver = driver
@@ -51,7 +51,7 @@ class LocalSnapshots:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def before(self, verb: Verb, args: Args) -> None:
-        """Raises if the request cannot be carried out here; nothing is committed then."""
+        """Run the steps that precede the commit. An exception prevents the commit."""
         if (found := named(args, self._view())) is None:
             return
         state, snapshot = found
@@ -64,7 +64,7 @@ class LocalSnapshots:
     async def after(
         self, verb: Verb, args: Args, applied: Callable[[], bool]
     ) -> SnapshotInfo | Started | None:
-        """The reply's data. applied: whether the request's commit has reached this node."""
+        """Return the reply's data. `applied` tells whether this node has applied the commit."""
         if isinstance(args, SplitArgs):
             return await self._until_ready(args, applied)
         if named(args, self._view()) is None:
@@ -78,7 +78,7 @@ class LocalSnapshots:
         return await asyncio.shield(self._start(*found))
 
     def tend(self) -> None:
-        """Cut off a snapshot that was ended by force while this node was away."""
+        """Force-stop any local snapshot that the cluster ended while this node was disconnected."""
         for array in self._running - self._listed() if self._running else ():
             log.warning("snapshot %s has ended: stopping it; discard what was read from it", array)
             self._running.discard(array)
@@ -108,7 +108,7 @@ class LocalSnapshots:
         raise RequestError(Reason(Code.FAILED, cause, hint))
 
     async def _path(self, array: ArrayState) -> str:
-        """Of the member itself: not of a clone, and not of an older copy."""
+        """Return the path of the snapshot's member, rejecting clones and older copies of it."""
         (member,) = array.members
         proved = await self._members.prepare((Claim(member.device, "", b""),))
         why = proved.problem or next((why for _, why in proved.missing), "")

@@ -34,7 +34,7 @@ class SpaceWatch:
 
     async def run(self) -> None:
         while True:
-            with suppress(OSError, AccessLateError):  # the journal reports a failing disk
+            with suppress(OSError, AccessLateError):  # The journal reports a failing disk itself.
                 call = partial(os.statvfs, self._path)
                 found = await self._workers.run(str(self._path), int(CHECK_S * 1000), call)
                 full = found.f_bavail * found.f_frsize < RESERVE_BYTES and found.f_blocks > 0

@@ -1,18 +1,16 @@
-"""The arrays of this node over stops and starts: what was said of them last, and who stopped them.
+"""The last applied state of each local array, kept across stop and start.
 
-An array may be set up again within the life of this process: after a stop that was prepared and
-never committed, or when a state could not be applied at once. Rules of this file:
+This process may restart an array after an abandoned stop or a failed attempt to apply a state.
 
-* holds, pinned reads and held writes are in force again before anybody can use it; what was
-  inherited from an earlier process is held whole until something else is asked for;
-* it goes on writing by itself only if it was activated before, and no member was failed since;
-* prepared to be stopped, it stays stopped whatever else its writer commits, until that writer
-  commits the stop, gives it up or asks for new devices, or a later term commits anything;
-* stopped uncleanly, it stays down and refuses every stop until the core has left it;
-* prepared to be read-only, it admits no write, likewise;
-* what stays down although it is listed is tried again, later each time.
+* Suspended ranges and pinned reads are restored before applications can use the array. An array
+  inherited from an earlier process stays wholly suspended until the core sets another range.
+* Writes are unblocked after a restart only if they were before, and no member has failed since.
+* A prepared stop lasts until its writer commits it, abandons it or prepares new devices, or until
+  a later term commits anything. A prepared switch to read-only rejects writes in the same way.
+* After an unclean stop, the array stays down and refuses stop requests until the core leaves it.
+* A failed restart is retried with backoff.
 
-All but what is said to be immediate runs in the array's own queue, one after the other.
+Coroutines run in the array's queue. Ordinary methods take effect immediately.
 """
 
 import asyncio
@@ -32,7 +30,7 @@ from mdcluster.runtime.queues import Work
 log = logging.getLogger(__name__)
 
 FORESEEN: Final = (MdclusterError, OSError)
-"""What work on arrays and members may end in without being a bug."""
+"""The exceptions that work on arrays and members is expected to raise. Any other is a bug."""
 STOPS_MAX: Final = 1024
 AGAIN_MIN_S: Final = 0.2
 AGAIN_MAX_S: Final = 30.0
@@ -41,42 +39,42 @@ UNCLEAN: Final = "a write may have reached only some members; a resync is being 
 
 
 def text_of(error: BaseException) -> str:
-    """Never empty: an empty text stands for no problem."""
+    """Return the error's message. It is never empty, because '' means success to the core."""
     return str(error) or type(error).__name__
 
 
 @dataclass(slots=True, eq=False)
 class _Standing:
-    """One array that this node runs, or is about to run or to stop."""
+    """The record of one array that this node runs, or is about to start or stop."""
 
-    state: ArrayState | None = None  # the last one that was to be applied
-    held_sectors: tuple[int, int] | None = (0, 0)  # None: all there are
+    state: ArrayState | None = None  # the latest state that the core asked to apply
+    held_sectors: tuple[int, int] | None = (0, 0)  # the suspended range; None means the whole array
     pinned: bool = True
     avoided: tuple[DeviceId, ...] = ()
     activated: bool = False
-    settled: bool = True  # else the driver may not be done with taking it over
-    clean: bool = True  # no stop so far has left a write unfinished
-    stopped_by: set[int] = field(default_factory=set)  # ops of prepared stops
-    shut_by: set[int] = field(default_factory=set)  # ops that it is to be read-only for
+    settled: bool = True  # False until the sync of an inherited array has been stopped
+    clean: bool = True  # False once a stop has left a write unfinished
+    stopped_by: set[int] = field(default_factory=set)  # the operations that prepared a stop
+    shut_by: set[int] = field(default_factory=set)  # the operations that prepared read-only mode
     tries: int = 0
     again: asyncio.TimerHandle | None = None
 
     def note(self, state: ArrayState) -> None:
-        """The next state: if a member is failed by it, writes wait for the release."""
+        """Record the next state. If it fails a member, writes stay blocked after a restart."""
         if self.state is not None and _good(self.state) - _good(state):
             self.activated = False
         self.state = state
 
     @property
     def wanted(self) -> ArrayState | None:
-        """The state, read-only if that was prepared."""
+        """The state to apply, made read-only while a switch to read-only is prepared."""
         if self.state is None or not self.shut_by:
             return self.state
         return replace(self.state, readonly=True)
 
 
 class StandingArrays:
-    """For one executor. put: queue work behind what is under way in an array."""
+    """The records of all local arrays. `put` appends work to an array's queue."""
 
     def __init__(
         self, driver: MdDriver, applier: Applier, put: Callable[[ArrayId, Work], None]
@@ -85,15 +83,15 @@ class StandingArrays:
         self._applier = applier
         self._put = put
         self._standing: dict[ArrayId, _Standing] = {}
-        self._stops: dict[int, ArrayId] = {}  # prepared stops by op, refused ones included
+        self._stops: dict[int, ArrayId] = {}  # each prepared or refused stop, by operation number
         self.holding_all = False
 
     def inherit(self, array: ArrayId) -> None:
-        """Immediate: the driver has taken it over, and holds all of it."""
+        """Record an array that the driver has taken over with all of its writes suspended."""
         self._standing[array] = _Standing(held_sectors=None, settled=False)
 
     def close(self) -> None:
-        """Immediate: try nothing again."""
+        """Drop all records and cancel the pending retries."""
         for array in list(self._standing):
             self._drop(array)
 
@@ -101,17 +99,15 @@ class StandingArrays:
         return array in self._driver.arrays()
 
     def has_ended(self, array: ArrayId) -> Callable[[], bool]:
-        """A test of whether the array's present activation is over. A prepared stop ends none."""
+        """Return a test for whether the array has since stopped. A prepared stop is ignored."""
         one = self._standing.get(array)
         return lambda: one is not None and self._standing.get(array) is not one
 
     def stopped_uncleanly(self, array: ArrayId) -> bool:
         return array in self._standing and not self._standing[array].clean
 
-    # --- what was said last ----------------------------------------------------------------
-
     def note_hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """The last range that is to be held, whether the array runs or not."""
+        """Record the latest suspended range, so that a restart of the array restores it."""
         if one := self._standing.get(array):
             one.held_sectors = (lo_sectors, hi_sectors)
 
@@ -129,24 +125,22 @@ class StandingArrays:
         if self.runs(array):
             await self._driver.activate(array)
 
-    # --- states ----------------------------------------------------------------------------
-
     async def apply(self, entry: Entry) -> None:
-        """One of FORESEEN if it cannot be applied now."""
+        """Apply a committed state. Raise an exception in `FORESEEN` if that is impossible now."""
         state = entry.state
         assert isinstance(state, ArrayState)
         one = self._standing.setdefault(state.uuid, _Standing())
         one.note(state)
         stopping = any(_term_of(op) >= entry.stamp.term for op in one.stopped_by)
         if (stopping or not one.clean) and self._applier.wants(state):
-            return  # it does not run: all there is to apply is what it will be when it does
+            return  # The array stays stopped. A later restart will use the recorded state.
         self._forget_stops(state.uuid)
         if state.readonly or not any(_term_of(op) >= entry.stamp.term for op in one.shut_by):
             self._forget(one.shut_by)
         await self._bring(one)
 
     async def _bring(self, one: _Standing) -> None:
-        """Make the driver follow the state; started again, it goes on where it was."""
+        """Apply the recorded state. After a restart, unblock writes if they were unblocked."""
         state = one.wanted
         assert state is not None
         array, ran = state.uuid, self.runs(state.uuid)
@@ -161,7 +155,8 @@ class StandingArrays:
         one.tries = 0
 
     async def _before_run(self, array: ArrayId) -> None:
-        """Nobody can use it yet; a HoldAll that comes from now on finds it among the arrays."""
+        """Restore suspended writes and pinned reads before applications can use the array.
+        The driver already lists the array, so a concurrent `HoldAll` cannot miss it."""
         one = self._standing[array]
         assert one.state is not None
         lo_sectors, hi_sectors = one.held_sectors or (0, array_size_sectors(one.state))
@@ -172,9 +167,9 @@ class StandingArrays:
         await self._driver.hold_all(array, self.holding_all)
 
     async def leave(self, array: ArrayId, *, force: bool) -> bool:
-        """True if every write was finished everywhere. Nothing is set up again afterwards.
+        """Stop the array for good, and return True if every write completed on every member.
 
-        Without force: ArrayBusyError, and nothing is changed, while it is in use.
+        Without `force`, raise `ArrayBusyError` and change nothing if the array is in use.
         """
         one = self._standing.get(array)
         clean = await self._applier.leave(array, force=force)
@@ -191,14 +186,14 @@ class StandingArrays:
     # --- prepared stops --------------------------------------------------------------------
 
     def expect_stop(self, op: int, array: ArrayId) -> bool:
-        """Immediate: `forget_stop` will find this op. False if there are too many."""
+        """Register a stop operation for `forget_stop`. Return False if there are too many."""
         if op not in self._stops and len(self._stops) >= STOPS_MAX:
             return False
         self._stops[op] = array
         return True
 
     async def stop(self, op: int, array: ArrayId) -> str:
-        """Why it cannot be stopped, or '': then it stays stopped for this op."""
+        """Stop the array and keep it stopped for `op`. Return an error message, or ''."""
         one = self._standing.setdefault(array, _Standing())
         if self.runs(array):
             try:
@@ -211,7 +206,7 @@ class StandingArrays:
         return ""
 
     async def shut(self, op: int, array: ArrayId) -> str:
-        """Why writes cannot end, or '': then none is admitted for this op."""
+        """Make the array read-only and keep it so for `op`. Return an error message, or ''."""
         one = self._standing.setdefault(array, _Standing())
         if self.runs(array):
             try:
@@ -222,10 +217,7 @@ class StandingArrays:
         return ""
 
     def forget_stop(self, op: int) -> None:
-        """Immediate: what this op stopped is set up again, unless another stopped it, too.
-
-        And what it made read-only is written to again.
-        """
+        """Undo the stop or read-only switch of `op`, unless another operation still needs it."""
         array = self._stops.pop(op, None)
         if array is not None:
             self._put(array, partial(self._resume, array, op))
@@ -237,7 +229,7 @@ class StandingArrays:
             await self._restore(array)
 
     async def void_stops(self, array: ArrayId) -> None:
-        """Its writer goes on with it: a stop prepared before was committed, or given up."""
+        """Drop the prepared stops. A new prepare round shows that the writer is done with them."""
         self._forget_stops(array)
 
     def _forget_stops(self, array: ArrayId) -> None:
@@ -250,7 +242,7 @@ class StandingArrays:
         ops.clear()
 
     async def _restore(self, array: ArrayId) -> None:
-        """Set it up again as it was last committed; if that fails, try later."""
+        """Bring the array back to its last committed state, and retry later if that fails."""
         one = self._standing.get(array)
         if one is None or one.wanted is None or one.stopped_by or not one.clean:
             return
@@ -284,5 +276,5 @@ def _good(state: ArrayState) -> set[DeviceId]:
 
 
 def _term_of(op: int) -> int:
-    """The term of the writer that gave this number (core/rounds.py)."""
+    """Return the term of the writer that issued this operation number (see `core/rounds.py`)."""
     return op >> 32

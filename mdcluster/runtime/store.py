@@ -1,22 +1,21 @@
-"""What a node must not forget, in its state directory: promise, entries, lease.
+"""The journal, which durably stores a node's term, vote, entries and lease duration.
 
-One append-only file, ``journal``::
+It is the append-only file `journal` in the state directory:
 
-    head    "mdcjrnl", number of the format, space, version of the program that made it, newline
+    head    "mdcjrnl", format number, space, version of the program that wrote it, newline
     frame   magic "MDCF", length u32, number u64, crc u32 (little endian), then the payload
 
-A frame is one batch: it was written and synced (fdatasync) as a whole before the next one was
-begun, and frames are numbered without gaps. So a frame that is not whole was never
-acknowledged to anybody if it is the last (a crash tore it: it is cut off, and said so). It is
-damage if a whole one follows, or if nothing of it is missing but its checksum is wrong (refused:
-a voter that forgot a promise could vote twice).
+Each frame is one batch, and is synced before the next frame is written. Frames are numbered
+without gaps. An incomplete last frame was therefore torn by a crash and never acknowledged, so
+it is discarded. A bad frame is corruption if an intact frame follows it, or if it is complete
+but fails its checksum. A corrupt journal is refused, since a node that forgot its vote could
+vote twice.
 
-Rules of this file: nothing in it goes back (terms, stamps); what could not be written whole
-and synced does not count; after a failed sync, of which nobody can say what is on the disk,
-the whole journal is written again.
+Terms and commit versions never decrease. A batch counts only once it is written and synced.
+After a failed sync the contents of the disk are unknown, so the whole journal is rewritten.
 
-Blocks beyond the end of the file are allocated in advance, so that a full file system does not
-stop the node. They are given up for a moment if a compaction finds no other space.
+Blocks beyond the end of the file are preallocated, so that a full file system does not stop the
+node. A compaction that finds no other space frees them temporarily.
 """
 
 import contextlib
@@ -58,17 +57,17 @@ COMPACT_DEAD = 4096
 PAYLOAD_MAX_BYTES = 4 * 1024 * 1024
 FILE_MAX_BYTES = 64 * 1024 * 1024
 BATCH_MAX = 32
-"""Records of one frame. An entry is a few KiB, with long refusals 64 KiB."""
+"""The most records in one frame. An entry takes a few KiB, or 64 KiB with long refusal texts."""
 SECTOR = 512
-"""What a disk writes as a whole, at least."""
+"""The smallest unit that a disk writes atomically, in bytes."""
 BEGINNING = 2
-"""Frames that every journal has: a new file takes its name only with start and promise in it."""
-_HEAD = re.compile(rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?")  # format 1 had no version
+"""The fewest frames in a valid journal. Every new file has a start record and a vote record."""
+_HEAD = re.compile(rb"mdcjrnl([0-9]{1,9})(?: ([!-~]{1,64})\n)?")  # Format 1 had no version.
 _FRAME = struct.Struct("<4sIQI")
 
 
 class StoreError(MdclusterError):
-    """The state directory does not take, or does not hold, what it should."""
+    """The journal cannot be read or written, or its contents are invalid."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +77,7 @@ class PromiseRecord:
 
 @dataclass(frozen=True, slots=True)
 class EntryRecord:
-    """projected: every writable member's superblock is known to be at least there."""
+    """A stored entry. Every writable member's superblock has at least the version `projected`."""
 
     entry: Entry
     projected: Stamp
@@ -86,11 +85,12 @@ class EntryRecord:
 
 @dataclass(frozen=True, slots=True)
 class StartRecord:
-    """starts: how often a daemon has started here; lease_ms: the longest it may have acked."""
+    """The number of daemon starts on this node, and the longest lease it may have acknowledged."""
 
     starts: int
     lease_ms: int
-    left: tuple[LeaveRecord, ...] = added((), since=5)  # of the latest incarnation that had any
+    # The leave records of the latest incarnation that had any.
+    left: tuple[LeaveRecord, ...] = added((), since=5)
 
 
 Record = PromiseRecord | EntryRecord | StartRecord
@@ -108,7 +108,7 @@ def _codec(format_: int) -> Codec:
 
 @dataclass(slots=True)
 class Memory:
-    """All that the records say, the newest of each."""
+    """The journal's contents in memory: the latest vote, start record and version of each entry."""
 
     promise: Promise = field(default_factory=lambda: Promise(0, None))
     entries: dict[str, EntryRecord] = field(default_factory=dict)
@@ -125,7 +125,7 @@ class Memory:
         return Memory(self.promise, dict(self.entries), self.start)
 
     def take(self, record: Record) -> None:
-        """Remember a newer record; :class:`StoreError` for one that goes back."""
+        """Apply a record. Raise `StoreError` if it would roll back the stored state."""
         match record:
             case PromiseRecord(promise):
                 self._take_promise(promise)
@@ -165,13 +165,12 @@ class Memory:
 
 
 class Store:
-    """The journal of one state directory, which its caller has locked. Not thread safe.
+    """The journal of a state directory that the caller has locked. It is not thread-safe.
 
-    `memory` is what is durable. `torn` tells what was cut off at the start ('' for nothing).
+    `memory` has the durable contents. `torn` describes a torn frame discarded by `open`, or is ''.
     """
 
     def __init__(self, state_dir: Path, memory: Memory, torn: str) -> None:
-        """Use :meth:`open`."""
         self.path = state_dir / JOURNAL
         self.memory = memory
         self.torn = torn
@@ -186,11 +185,9 @@ class Store:
 
     @classmethod
     def open(cls, state_dir: Path, *, fresh: bool) -> "Store":
-        """Load the journal. fresh: this node has never run, so there may be none yet.
+        """Load the journal. The file may be missing only if the node is `fresh` (has never run).
 
-        Raises:
-            StoreError: it cannot be read, is damaged, goes back, or is missing. Nothing is
-                changed then.
+        Raise `StoreError`, and change nothing, if the journal is unreadable, corrupt or missing.
         """
         path = state_dir / JOURNAL
         try:
@@ -223,22 +220,21 @@ class Store:
 
     @property
     def lease_before_ms(self) -> int:
-        """The longest lease the last life may have acknowledged; 0 if there was none."""
+        """The longest lease that an earlier daemon may have acknowledged, or 0 if none has run."""
         return self.memory.start.lease_ms
 
     def append(self, records: Sequence[Record]) -> None:
-        """Make the records durable, all or none, with one fdatasync.
+        """Make all of the records durable, or none, with one fdatasync.
 
-        Raises:
-            StoreError: not stored (no space, an I/O error ...); may be tried again.
-            AssertionError, WireError: the core asked for what cannot be; not to be tried again.
+        `StoreError` means that the write failed and may be retried. `AssertionError` and
+        `WireError` mean a bug in the core, and must not be retried.
         """
         assert 0 < len(records) <= BATCH_MAX
         memory, number = self.memory.copy(), self._number
         try:
             for record in records:
                 memory.take(record)
-        except StoreError as bad:  # the core's own rule is broken: this must not go on
+        except StoreError as bad:  # The core has violated an invariant, so the node must stop.
             raise AssertionError(f"refusing to roll back stored state: {bad}") from None
         try:
             self._append(records, memory)
@@ -261,9 +257,9 @@ class Store:
             self._compact()
 
     def _raise_format(self, records: Sequence[Record]) -> None:
-        """The head must name the new format before the first record of that format is stored.
+        """Raise the file's format if the records or the cluster's feature level need a newer one.
 
-        It also follows the cluster's feature level, so that an older program refuses the journal.
+        The header is rewritten with these records, so an older program refuses the journal.
         """
         for record in records:
             state = record.entry.state if isinstance(record, EntryRecord) else None
@@ -282,15 +278,13 @@ class Store:
             os.close(self._fd)
             self._fd = -1
 
-    # Writing.
-
     def _frame(self, records: Sequence[Record]) -> bytes:
         payload = _codec(self._format).encode(Batch(tuple(records)))
         self._number += 1
         return _frame(self._number, payload)
 
     def _write(self, data: bytes) -> None:
-        """Write behind the end and sync; cut off again what is not whole."""
+        """Append the data and sync it. After a failed write, truncate the partial frame."""
         try:
             _write_all(self._fd, data, self._end)
         except OSError:
@@ -314,27 +308,27 @@ class Store:
         reserve(self._fd, self._compact_at + RESERVE_BYTES)
 
     def _compact(self) -> None:
-        """Leave out what is outdated; a failure costs nothing but the wish."""
+        """Rewrite the journal without superseded records. A failure loses no data."""
         number = self._number
         try:
             self._rewrite(self.memory)
         except OSError:
             self._number = number
-            # The old file holds all, and stays in use unless the new one took its place.
+            # The old file has every record, and stays in use unless the rename succeeded.
             self._compact_at = max(self._compact_at, 2 * self._end)
             self._dead = 0
-            # But it must not grow beyond what the next start reads.
+            # The file must not outgrow the size that the next daemon start accepts.
             self._rewrite_due |= self._end > FILE_MAX_BYTES // 4
 
     def _rewrite(self, memory: Memory) -> None:
-        """All of `memory` in a new file that takes the place of the old one, durably."""
+        """Durably replace the journal with a new file that contains all of `memory`."""
         data = _head(self._format) + b"".join(self._frame([record]) for record in memory.records())
         try:
             self._replace_file(data)
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            os.truncate(self.path, os.stat(self.path).st_size)  # frees the reserve
+            os.truncate(self.path, os.stat(self.path).st_size)  # frees the preallocated blocks
             self._replace_file(data)
         finally:
             self._reserve()
@@ -355,7 +349,7 @@ class Store:
         self.close()
         self._fd, self._end, self._dead = fd, len(data), 0
         self._compact_at = max(COMPACT_BYTES, 2 * len(data))
-        self._rewrite_due = True  # until the new name is durable, too
+        self._rewrite_due = True  # The flag stays set if the directory cannot be synced.
         sync_dir(self.path.parent)
         self._rewrite_due = False
         self.compactions += 1
@@ -374,9 +368,6 @@ def _write_all(fd: int, data: bytes, offset: int) -> None:
         view = view[written:]
 
 
-# Loading.
-
-
 def _read(path: Path) -> bytes:
     try:
         data = read_bounded(path, FILE_MAX_BYTES, follow=False)
@@ -390,7 +381,7 @@ def _read(path: Path) -> bytes:
 
 
 def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
-    """(what it says, number of the last frame, where it ends, what was torn off)."""
+    """Return the contents, the last frame's number and end offset, and a note on any torn tail."""
     memory, number, offset, frames, torn = Memory(), 0, _begin(path, data)[1], 0, ""
     while offset < len(data):
         found = _frame_at(data, offset)
@@ -415,7 +406,7 @@ def _load(path: Path, data: bytes) -> tuple[Memory, int, int, str]:
 
 
 def _begin(path: Path, data: bytes) -> tuple[int, int]:
-    """The format, if this program reads it, and where the frames begin."""
+    """Return the journal's format and the offset of its first frame."""
     head = _HEAD.match(data)
     if head is None:
         raise StoreError(f"{path} is damaged: it is not an mdcluster journal. {_mend(path.parent)}")
@@ -440,7 +431,7 @@ def _take_batch(path: Path, memory: Memory, payload: bytes, offset: int) -> None
 
 
 def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
-    """(number, payload) of a whole frame at this place."""
+    """Return the number and payload of the frame at `offset`, or None unless it is intact."""
     if offset + _FRAME.size > len(data):
         return None
     magic, length, number, crc = _FRAME.unpack_from(data, offset)
@@ -453,7 +444,7 @@ def _frame_at(data: bytes, offset: int) -> tuple[int, bytes] | None:
 
 
 def _refuse_damage(path: Path, data: bytes, offset: int, number: int) -> None:
-    """A whole, later frame behind one that is not: that one was durable once."""
+    """Raise StoreError if an intact frame follows the bad one, which was then durable once."""
     place = data.find(MAGIC, offset)
     while place >= 0:
         found = _frame_at(data, place)
@@ -466,9 +457,9 @@ def _refuse_damage(path: Path, data: bytes, offset: int, number: int) -> None:
 
 
 def _refuse_rotten(path: Path, data: bytes, offset: int) -> None:
-    """The last frame is there from end to end, but not as it was written: it was durable once.
+    """Raise StoreError if the bad last frame was written completely, and so was corrupted later.
 
-    A write that a crash cut short leaves the file short, or sectors that are still empty.
+    A write that a crash interrupted leaves either a short file or sectors of zeros.
     """
     if offset + _FRAME.size > len(data):
         return

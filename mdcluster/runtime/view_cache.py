@@ -1,4 +1,4 @@
-"""Views of the core for the shells, which ask for one many times between two steps."""
+"""A cache of the core's view, which is requested many times between two steps of the core."""
 
 from mdcluster.core.node import Node
 from mdcluster.core.view import NodeView, view_of
@@ -6,7 +6,7 @@ from mdcluster.runtime.loop import Runtime
 
 
 class ViewCache:
-    """Call it for the current view without its waits."""
+    """A callable that returns the core's current view, without the waits."""
 
     def __init__(self, node: Node, runtime: Runtime) -> None:
         self._node = node
