@@ -1,4 +1,4 @@
-"""Between control requests and the core: arguments to changes, what is known to answers."""
+"""Translation of control requests into changes, and of the core's state into replies."""
 
 from mdcluster.requests.errors import RequestError
 from mdcluster.requests.requests import DeviceLook, Requests

@@ -1,8 +1,8 @@
-"""The arguments of a verb to the changes that are proposed to the core. Pure.
+"""Construction of the changes to propose, from a verb's arguments. This module does no I/O.
 
-What stands on the devices is given as :class:`mdcluster.members.look.Look`, read on this node
-before; `devices_named` tells which ones to read. The core and the writer check again what they
-depend on: the checks here are for an early answer in words that name the user's own words.
+The caller scans the devices that `devices_named` returns, and passes the results as `looks`. The
+writer validates every change again. The checks here only give an early error that uses the names
+that the user typed.
 """
 
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -86,13 +86,13 @@ NewUuid = Callable[[], UUID]
 FAULTY_WORDS = ("failed", "faulty")
 DETACHED = "detached"
 SETS = ("set-A", "set-B", "set-C", "set-D")
-"""Every second member of a raid10 with two copies: each set has all of the data."""
+"""mdadm's names for the sets of a raid10. Each set of members holds one full copy of the data."""
 KEYWORDS = (*FAULTY_WORDS, DETACHED, MISSING, *SETS)
 
 
 @dataclass(frozen=True, slots=True)
 class Places:
-    """known: where devices of this node were seen last; present: those to be seen right now."""
+    """Members' paths on this node: `known` has the last seen paths, `present` the current ones."""
 
     known: Mapping[DeviceId, str]
     present: Mapping[DeviceId, str]
@@ -101,7 +101,7 @@ class Places:
 def devices_named(
     args: CreateArgs | AssembleArgs | MemberArgs | ReplaceArgs | GrowArgs | EraseArgs,
 ) -> tuple[str, ...]:
-    """The paths in a request whose devices are to be looked at, each once."""
+    """Return the distinct device paths in the request, which the caller has to scan."""
     if isinstance(args, ReplaceArgs):
         names: tuple[str, ...] = (args.device, args.by or "")
     elif isinstance(args, MemberArgs | EraseArgs):
@@ -112,7 +112,7 @@ def devices_named(
 
 
 def look_at(name: str, looks: Looks) -> Look:
-    """What stands on this device; RequestError if it cannot be told."""
+    """Return the scan result for this device. Raise RequestError if the device is unusable."""
     seen = looks.get(name)
     if seen is None:
         raise RequestError(f"{shown(name)} is not an absolute device path")
@@ -121,18 +121,18 @@ def look_at(name: str, looks: Looks) -> Look:
     return seen
 
 
-# --- assemble, stop ----------------------------------------------------------------------------
+# --- changes to whole arrays -------------------------------------------------------------------
 
 
 def restore(
     args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks, visible: Looks | None = None
 ) -> tuple[Wish, ...]:
-    """What precedes a forced start from members that were overwritten."""
+    """Return the changes that must precede a forced start from overwritten members."""
     return before_start(args, _array_to_start(args, arrays, looks), looks, visible or {})
 
 
 def assemble(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish:
-    """Start an array of the cluster; the devices named must be members of it."""
+    """Build the change that starts an array. Any named devices must be its members."""
     state = _array_to_start(args, arrays, looks)
     if args.uuid is not None and uuid_in(args.uuid) != uuid_in(state.uuid):
         raise RequestError(
@@ -166,7 +166,7 @@ def _only_outdated(state: ArrayState, devices: Sequence[str]) -> Reason:
 
 
 def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Looks) -> ArrayState:
-    """RequestError says of a name that there is not what its members are of."""
+    """Find the array to start. If there is none, the error names the devices' actual array."""
     try:
         return find_array(arrays, args.array)
     except RequestError as error:
@@ -182,7 +182,7 @@ def _array_to_start(args: AssembleArgs, arrays: Sequence[ArrayState], looks: Loo
 
 
 def _whose(seen: Look, arrays: Sequence[ArrayState]) -> str:
-    """What it is a member of, and how that is started if it is of this cluster."""
+    """Describe the device's array, and how to start that array if it belongs to this cluster."""
     state = next((one for one in arrays if one.uuid == seen.array), None)
     return Hint(belongs_to(seen), _by_name(state) if state else "")
 
@@ -194,29 +194,28 @@ def _by_name(state: ArrayState) -> str:
 
 
 def adopted(args: AdoptArgs, change: AdoptArray, arrays: Sequence[ArrayState]) -> Wish:
-    """Take in what was read from the members; RequestError if the cluster cannot have it."""
+    """Return the request to adopt a plain array. Raise RequestError if it cannot be adopted."""
     if problem := adoption_problem(change, arrays):
         raise RequestError(problem)
     return Wish(change, args.force)
 
 
 def release(args: ReleaseArgs, arrays: Sequence[ArrayState]) -> Wish:
-    """Give an array back to plain md."""
+    """Build the change that converts a cluster array to a plain md array."""
     return Wish(ReleaseArray(find_array(arrays, args.array).uuid), args.force)
 
 
 def stop(args: StopArgs, arrays: Sequence[ArrayState]) -> Wish:
-    """Stop an array on all nodes."""
     return Wish(StopArray(find_array(arrays, args.array).uuid))
 
 
 def forget(args: StopArgs, arrays: Sequence[ArrayState]) -> Wish:
-    """Give up a stopped array whose members are gone."""
+    """Build the change that removes a stopped array whose members are lost."""
     return Wish(ForgetArray(find_array(arrays, args.array).uuid, lost=True))
 
 
 def still(verb: Verb, args: StillArgs, arrays: Sequence[ArrayState], now_s: int) -> Wish:
-    """Whether applications may write to an array, or whether anything is copied in it."""
+    """Build the change for `--readonly`, `--readwrite`, `--pause` or `--resume`."""
     array = find_array(arrays, args.array).uuid
     if verb in (Verb.READONLY, Verb.READWRITE):
         return Wish(SetReadonly(array, on=verb is Verb.READONLY))
@@ -224,7 +223,7 @@ def still(verb: Verb, args: StillArgs, arrays: Sequence[ArrayState], now_s: int)
 
 
 def action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> Wish:
-    """Compare the members of an array, repair what differs, or end that."""
+    """Build the change that starts or cancels a check or repair."""
     array = find_array(arrays, args.array).uuid
     if args.action is ActionWord.IDLE:
         return Wish(StopLooking(array))
@@ -237,7 +236,7 @@ def action(args: ActionArgs, arrays: Sequence[ArrayState], now_s: int = 0) -> Wi
 def add(
     args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks, new_uuid: NewUuid = uuid4
 ) -> Wish:
-    """A new member: a spare that takes a vacant role at once."""
+    """Build the change that adds a spare. The spare takes a vacant role at once, if any."""
     return _add_all((args.device,), args, arrays, looks, new_uuid)[0]
 
 
@@ -272,7 +271,7 @@ def _new_member(state: ArrayState, seen: Look, new_uuid: NewUuid) -> NewMember:
 
 
 def attach(args: MemberArgs, arrays: Sequence[ArrayState], looks: Looks) -> Wish:
-    """As `--add` of mdadm: a former member is re-added if that is possible (Manage.c)."""
+    """Re-add a former member if possible, or else add it anew, like `mdadm --add` (Manage.c)."""
     state = find_array(arrays, args.array)
     seen = look_at(args.device, looks)
     former = None
@@ -304,10 +303,11 @@ def _bitmap_changes(args: GrowArgs, state: ArrayState) -> tuple[SetBitmap, ...]:
 def grow(
     args: GrowArgs, arrays: Sequence[ArrayState], looks: Looks, new_uuid: NewUuid = uuid4
 ) -> tuple[Wish, ...]:
-    """New members first, as spares; then the shape. The other way round where a role is vacant:
-    a new member would take it at once, and the shape waits for no recovery.
+    """Build the changes for `--grow`, omitting the steps that an interrupted request completed.
 
-    What is so already, since it was asked for before and cut short, is left out."""
+    New members are added as spares before the device count changes. With a vacant role the order
+    is reversed, because a new member would begin a recovery, which prevents the reshape.
+    """
     state = find_array(arrays, args.array)
     asked = (args.raid_disks is not None, args.size_sectors is not None, args.size_max)
     if args.bitmap is not None or args.bitmap_chunk_sectors is not None:
@@ -342,8 +342,8 @@ def wants_bitmap(kind: str) -> bool:
 
 
 def _was_added(args: GrowArgs, state: ArrayState, seen: Look | None) -> bool:
-    """Whether it is the spare that is meant, or one that has taken its role since. Any other
-    member in use is named by mistake."""
+    """Return whether an earlier attempt at this request has added the device: the device is a
+    spare, or it is in use and the array already has the requested device count."""
     member = state.member(seen.device) if seen is not None and seen.device is not None else None
     if member is None or member.state is MemberState.FAULTY:
         return False
@@ -356,8 +356,8 @@ def re_add(
     looks: Looks,
     places: Places,
 ) -> tuple[Wish, ...]:
-    """Members that were there before; `failed`, `faulty`: all that are found here; `missing`: also
-    those that were removed."""
+    """Build the changes that re-add former members. The keywords `failed` and `faulty` select all
+    faulty members found on this node, and `missing` also selects the removed members."""
     state = find_array(arrays, args.array)
     if args.device in (*FAULTY_WORDS, MISSING):
         here, gone = places.present, state.removed if args.device == MISSING else ()
@@ -382,7 +382,7 @@ def replacement(
     looks: Looks,
     places: Places,
 ) -> Wish:
-    """A spare takes the role of a member, which stays in use until then."""
+    """Build the change that replaces a member with a spare. The member stays in use meanwhile."""
     state = find_array(arrays, args.array)
     old, by = (
         find_member(state, name, places.known, looks.get(name)).device if name else None
@@ -399,7 +399,7 @@ def fail(
     looks: Looks,
     places: Places,
 ) -> tuple[Wish, ...]:
-    """Set members faulty; `detached`: all whose device is gone from this node; `set-A`: a copy."""
+    """Build the changes that fail a member, all `detached` members, or a raid10 set (`set-A`)."""
     state = find_array(arrays, args.array)
     if args.device == DETACHED:
         gone = [m for m in state.writable if m.device not in places.present]
@@ -417,7 +417,7 @@ def remove(
     looks: Looks,
     places: Places,
 ) -> tuple[Wish, ...]:
-    """Take members out; `failed`, `faulty`: all that are; `detached`: those of them gone here."""
+    """Build the changes that remove a member, all `faulty` ones, or the `detached` faulty ones."""
     state = find_array(arrays, args.array)
     if args.device in FAULTY_WORDS:
         gone = _faulty(state)
@@ -434,10 +434,10 @@ def remove(
 def erase(
     args: EraseArgs, arrays: Sequence[ArrayState], looks: Looks, places: Places
 ) -> tuple[Wish, ...]:
-    """Take all that makes a device a member off it; RequestError if an array uses it.
+    """Build the changes for `--zero-superblock`. Raise RequestError if the device is in use.
 
-    One of an array that is stopped leaves it first; with the last copy of any data all of the
-    array goes, as it would with mdadm.
+    A member of a stopped array is first removed from the array. If the member has the last copy
+    of any data, the whole array is removed instead, as it would be lost with mdadm.
     """
     seen = look_at(args.device, looks)
     if seen.left_by is None:
@@ -464,7 +464,7 @@ def erase(
 
 
 def _refuse_copy(seen: Look, device: DeviceId, looks: Looks, places: Places) -> None:
-    """The member is the device that the cluster knows by this UUID, not a copy of it."""
+    """Raise RequestError unless the device is the member itself, not a copy with the same UUID."""
     known = looks.get(places.present.get(device, ""))
     if known is None:
         raise RequestError(
@@ -478,8 +478,8 @@ def _refuse_copy(seen: Look, device: DeviceId, looks: Looks, places: Places) -> 
 
 
 def foreseen(arrays: Sequence[ArrayState], wish: Wish) -> tuple[tuple[ArrayState, ...], str]:
-    """The arrays as they will be, for what is asked for next; or as they are, and why the wish
-    seems to be refused. Whether it is, the writer says."""
+    """Predict the arrays after the change, for building a request's next step. If the writer is
+    likely to refuse the change, return the unchanged arrays and the reason."""
     change = wish.change
     if not isinstance(change, MemberChange):
         return tuple(arrays), ""
@@ -492,7 +492,7 @@ def foreseen(arrays: Sequence[ArrayState], wish: Wish) -> tuple[tuple[ArrayState
 
 
 def in_set(state: ArrayState, word: str) -> list[Member]:
-    """mdadm's rule (Manage.c, add_set)."""
+    """Return the members in a raid10 set such as `set-A`, by mdadm's rule (Manage.c, add_set)."""
     copies = copies_of(state.layout) if state.level == 10 else 1
     if state.raid_disks % copies or SETS.index(word) >= copies or copies == 1:
         raise RequestError(
@@ -511,19 +511,19 @@ def _faulty(state: ArrayState) -> list[Member]:
 
 
 def transfer(args: NodeArgs, names: Mapping[NodeId, str], there: Container[NodeId]) -> Wish:
-    """Hand the writer role over to a node."""
+    """Build the change that transfers the writer role to a node."""
     return Wish(HandOver(find_node(names, there, args.node)))
 
 
 def admit(
     args: NodeArgs, cluster: ClusterState, names: Mapping[NodeId, str], there: Container[NodeId]
 ) -> Wish:
-    """Bind the node that now shows itself under a voter's name to its line."""
+    """Build the change that gives a voter's vote to the node now connected under its name."""
     node = find_node(names, there, args.node)
     name = names[node]
     if cluster.named(name) is None:
         raise RequestError(f"node {shown(name)} is not a voter of this cluster; check clusterips")
-    if node not in there:  # else its line could go to what a replaced host was before
+    if node not in there:  # The vote could otherwise go to a replaced host's old identity.
         raise RequestError(
             Reason(
                 Code.CONFLICT,

@@ -1,6 +1,6 @@
-"""The arguments of `create` to a new array: which devices, and where everything stands. Pure.
+"""Construction of the change for `--create`: members and on-disk layout. This module does no I/O.
 
-As in :mod:`mdcluster.requests.build`, the checks are for an early answer in the user's words.
+As in `mdcluster.requests.build`, the checks here only give an early error in the user's terms.
 """
 
 from collections.abc import Sequence
@@ -56,13 +56,14 @@ def create_over(
     now_s: int,
     scope: Scope = Scope.CLUSTER,
 ) -> tuple[Wish, ...]:
-    """As `create`, but a stopped array of that name is replaced if one of its members is reused.
+    """Build a `--create` that replaces a stopped array of the same name, if it reuses a member.
 
-    Where stops are per node, a stopped array is absent, as with mdadm: its name alone is enough.
+    With per-node stops, a stopped array counts as absent, as in mdadm, so no reuse is required.
     """
     old = next((state for state in arrays if state.name == plain_name(args.name)), None)
     reused = old and any(seen.device and old.member(seen.device) for seen in looks.values())
-    unasked = args.force and not args.run  # --force skips the question, but is no answer to it
+    # `--force` without `--run` asks for no confirmation, so it must not replace the old array.
+    unasked = args.force and not args.run
     keeps_name = unasked or not (reused or scope is Scope.NODE)
     if old is None or keeps_name or old.active or old.running or old.released:
         return (create(args, looks, arrays, now_s),)
@@ -95,7 +96,7 @@ def create(
     new_uuid: NewUuid = uuid4,
     replaces: ArrayState | None = None,
 ) -> Wish:
-    """The change that makes the array; RequestError says why it cannot be made."""
+    """Build the change that creates the array. Raise RequestError if it cannot be created."""
     name, force = plain_name(args.name), args.force or args.run
     _check_create(name, args, arrays)
     devices = _devices_of(args, looks)
@@ -143,7 +144,7 @@ def create(
 
 
 def _filler_on(sources: Sequence[Look], replaces: ArrayState | None) -> Ranges:
-    """The data stays in place, so the sectors that the earlier array had lost stay lost."""
+    """Return the earlier array's unreadable ranges, which stay lost since the data is not moved."""
     found = union(replaces.unreadable if replaces else (), *(seen.unreadable for seen in sources))
     return () if too_many(found) else found
 
@@ -177,7 +178,7 @@ def _array_uuid(text: str | None, new_uuid: NewUuid) -> UUID:
 
 
 def _devices_of(args: CreateArgs, looks: Looks) -> list[Look | None]:
-    """By position; None for a missing one."""
+    """Return the devices in command-line order, with None for each `missing`."""
     found: list[Look | None] = []
     names: set[str] = set()
     for role, name in enumerate(args.devices):
@@ -196,7 +197,7 @@ def _devices_of(args: CreateArgs, looks: Looks) -> list[Look | None]:
 
 
 def _shape(args: CreateArgs) -> tuple[int, int]:
-    """The chunk in sectors, and md's number of the layout."""
+    """Return the chunk size in sectors and md's layout number."""
     level = args.level
     chunk = DEFAULT_CHUNK_SECTORS if args.chunk_sectors is None else args.chunk_sectors
     chunk = 0 if level == 1 else chunk
@@ -210,7 +211,7 @@ def _shape(args: CreateArgs) -> tuple[int, int]:
 
 
 def _plan(args: CreateArgs, chunk: int, layout: int, devices: Sequence[Look]) -> Layout:
-    """Where everything stands. Members of an earlier array keep their data in place."""
+    """Compute the on-disk layout. Members of an earlier array keep their data offset."""
     least = min(devices, key=lambda seen: seen.size_bytes)
     level, disks, sectors = args.level, args.raid_disks, least.size_bytes // SECTOR
     bits = args.bitmap_chunk_sectors
@@ -227,7 +228,7 @@ def _plan(args: CreateArgs, chunk: int, layout: int, devices: Sequence[Look]) ->
         plan = _with_offset(plan, args, min(former), "cannot keep the members' data offset")
 
     def room_on(seen: Look) -> int:
-        # A frozen writer's wipe of a signature could land late, so the data ends before it.
+        # The data ends before a trailing signature, as a stalled writer's wipe could land late.
         exact = args.assume_clean or args.size_sectors is not None
         end_bytes = seen.size_bytes if exact else seen.tail_signature_bytes or seen.size_bytes
         return component_sectors(end_bytes // SECTOR - _offset_on(seen, args, plan), chunk)
@@ -243,8 +244,8 @@ def _offset_on(seen: Look, args: CreateArgs, plan: Layout) -> int:
 
 
 def _or_unlike(problem: str, devices: Sequence[Look], plan: Layout) -> str:
-    """A disk that is much larger than the others is often the wrong one (mdadm Create.c). That is
-    told beside other doubts: who overrules them overrules it, too."""
+    """Add mdadm's warning about a much larger disk, often the wrong one, to `problem` (Create.c).
+    All warnings are shown together, because one confirmation overrides them all."""
     largest = max(devices, key=lambda seen: seen.size_bytes)
     size = plan.component_size_sectors
     room = largest.size_bytes // SECTOR - plan.data_offset_sectors
@@ -258,7 +259,7 @@ def _or_unlike(problem: str, devices: Sequence[Look], plan: Layout) -> str:
 
 
 def _with_offset(plan: Layout, args: CreateArgs, offset_sectors: int, refusal: str) -> Layout:
-    """With the largest cluster area that ends before this offset."""
+    """Return the layout with this data offset and the largest cluster area that fits before it."""
     areas = [area_with(slots, plan.area.slot_bytes) for _, slots in PROFILES]
     area = next((one for one in areas if one.end_bytes <= offset_sectors * SECTOR), None)
     if area is None or offset_sectors % 8 or offset_sectors > SECTORS_MAX:

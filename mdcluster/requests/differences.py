@@ -1,4 +1,4 @@
-"""What differs between two states of an entry, in words. Pure."""
+"""Descriptions of the differences between two states of an entry. This module does no I/O."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -22,7 +22,7 @@ Figure = Callable[[ArrayState], object]
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """How nodes and devices are called. paths: of those that are seen here."""
+    """Display names of nodes, devices and arrays. `paths` covers only locally visible devices."""
 
     writer: str
     nodes: Mapping[NodeId, str]
@@ -83,7 +83,7 @@ def differences(
     *,
     checkpoints: bool = True,
 ) -> Iterator[str]:
-    """A line for each thing that differs. checkpoints: also how far a resync has come."""
+    """Yield one line per difference. `checkpoints` includes the progress of a resync."""
     if isinstance(after, ClusterState):
         old = before.voters if isinstance(before, ClusterState) else ()
         yield from _voter_differences(old, after.voters)

@@ -1,6 +1,6 @@
-"""What this node has lately measured of each array, and what that lacks for health. Pure.
+"""Health findings from this node's recent measurements of each array. This module does no I/O.
 
-The rules know no causes: a request has failed or stalled, or a member was not read.
+The rules look only at symptoms: a request has failed or stalled, or a member could not be read.
 """
 
 from collections.abc import Container, Iterator, Mapping, Sequence
@@ -17,16 +17,16 @@ from mdcluster.md.io_counters import IoCounters
 from mdcluster.requests.latency import MemberLatencies
 
 MISSES_MAX: Final = 1
-"""A single failed read may have met a change of the members."""
+"""This many consecutive failed reads are tolerated, since a read may race with a member change."""
 STALL_MS: Final = 5000
 QUIET_MS: Final = 3000
-"""A failure counts for this long if requests have succeeded since."""
+"""A failed request is reported for this long if other requests have succeeded since."""
 FORGET_MS: Final = 10_000
-"""A failure counts for this long if no request has followed it."""
+"""A failed request is reported for this long if no request has succeeded since."""
 
 
 class Probe(NamedTuple):
-    """One read of a member's header. problem: why it gave no evidence, or ''."""
+    """The result of one read of a member's header. `problem` is '' if the read was good."""
 
     problem: str
     took_ms: float = 0
@@ -35,9 +35,10 @@ class Probe(NamedTuple):
 @dataclass(slots=True)
 class _Requests:
     last: RequestCounts = field(default_factory=RequestCounts)
-    moved_ms: list[int | None] = field(default_factory=lambda: [None, None])  # None: idle
+    # When reads, and other requests, last made progress. None means that none are in flight.
+    moved_ms: list[int | None] = field(default_factory=lambda: [None, None])
     failed_ms: int | None = None
-    has_succeeded: bool = False  # since that failure
+    has_succeeded: bool = False  # whether a request has succeeded since `failed_ms`
     problem: str = ""
 
     def sample(self, activity: Activity, now_ms: int) -> None:
@@ -61,7 +62,7 @@ class _Requests:
 
 
 class ArrayEvidence:
-    """Of one array on this node."""
+    """This node's recent measurements of one array."""
 
     def __init__(self) -> None:
         self._misses: dict[DeviceId, tuple[int, str]] = {}
@@ -77,7 +78,7 @@ class ArrayEvidence:
         activity: Activity | None,
         now_ms: int,
     ) -> None:
-        """probes: those that have ended. activity: None unless the array runs here."""
+        """Record the completed `probes`. `activity` is None unless this node runs the array."""
         for device, probe in probes.items():
             count, _ = self._misses.pop(device, (0, ""))
             if probe.problem:
@@ -97,12 +98,12 @@ class ArrayEvidence:
         probes: Mapping[DeviceId, Probe],
         counters: Mapping[DeviceId, IoCounters],
     ) -> None:
-        """The probe counts as one request, so that an idle node has figures too."""
+        """Record each member's mean latency. Probes count as requests, so idle nodes have data."""
         before, self._counters, latencies_ms = self._counters, counters, {}
         for device in (m.device for m in state.in_sync if m.device in counters):
             now, old = counters[device], before.get(device, counters[device])
             requests, time_ms = now.requests - old.requests, now.time_ms - old.time_ms
-            if requests < 0 or time_ms < 0:  # the member was attached again
+            if requests < 0 or time_ms < 0:  # Attaching the member again has reset its counters.
                 requests, time_ms = 0, 0
             if (probe := probes.get(device)) and not probe.problem:
                 requests, time_ms = requests + 1, time_ms + probe.took_ms
@@ -125,7 +126,7 @@ class ArrayEvidence:
         return any(count > MISSES_MAX for count, _ in self._misses.values())
 
     def waits(self, state: ArrayState, node: str, back: Container[DeviceId]) -> Iterator[Waiting]:
-        """back: the members that have returned as other devices than md has open."""
+        """Yield the problems. `back` has the members that have reappeared as new block devices."""
         unread = {x: why for x, (count, why) in self._misses.items() if count > MISSES_MAX}
         for device in (m.device for m in state.writable if m.device in unread):
             text = f"{node} cannot read {device}: {unread[device]}"
@@ -149,8 +150,8 @@ class ArrayEvidence:
 
 
 def with_evidence(waits: Sequence[Waiting], lacks: Sequence[Waiting]) -> tuple[Waiting, ...]:
-    """One entry for each cause. The core knows best why a node misses a member, but only the
-    evidence knows whether a last copy has returned."""
+    """Merge the core's `waits` with the measured problems, `lacks`. The core's entry for a cause
+    wins, except for path failures: only the measurements show that a last copy has returned."""
     paths = {wait.key for wait in lacks if wait.cause == Cause.PATH}
     kept = [wait for wait in waits if wait.key not in paths]
     told = {wait.key for wait in kept}

@@ -1,4 +1,4 @@
-"""The verbs of exclusive arrays, as changes. Pure."""
+"""Construction of the changes for exclusive arrays. This module does no I/O."""
 
 from dataclasses import replace
 
@@ -28,14 +28,15 @@ def exclusive_change(verb: Verb, args: ActivateArgs | ExclusiveArgs, view: NodeV
         return Wish(replace(start, migrate=args.migrate, run_after_wait=args.run_after_wait))
     if verb is not Verb.DEACTIVATE:
         return Wish(SetExclusive(state.uuid, verb is Verb.EXCLUSIVE, view.me.node))
-    stored = (entry.state for entry in view.entries if entry.key == state.uuid)  # may be newer
+    # The stored entry may be newer than the applied state.
+    stored = (entry.state for entry in view.entries if entry.key == state.uuid)
     if not any(isinstance(s, ArrayState) and s.exclusive for s in (state, *stored)):
         raise RequestError(not_exclusive(state.name))
     return Wish(StopArray(state.uuid, _data_node(view, f"deactivate {state.name}")))
 
 
 def deactivation_note(wish: Wish, view: NodeView) -> str:
-    """What to say instead of "deactivated"; '' if the array is active on this node."""
+    """Return the message that replaces "deactivated" if the array is not active here, or ''."""
     assert isinstance(wish.change, StopArray)
     state, names = find_array(states_of(view), wish.change.array), names_of(view)
     if any(life.node == view.me.node for life in state.running):
@@ -47,7 +48,7 @@ def deactivation_note(wish: Wish, view: NodeView) -> str:
 
 
 def owned_here(wishes: tuple[Wish, ...], view: NodeView) -> tuple[Wish, ...]:
-    """The changes of a --create, with the new array exclusive and active on this node."""
+    """Amend the changes of a `--create` so that the array is exclusive and active on this node."""
     *first, last = wishes
     assert isinstance(last.change, CreateArray)
     owner = _data_node(view, "create an exclusive array")

@@ -1,7 +1,7 @@
-"""What precedes `--assemble --force` when members were overwritten or put back in time. Pure.
+"""The changes that precede `--assemble --force` of overwritten or rolled-back members.
 
-An overwritten member is trusted only if no better copy of its data is in reach. Otherwise it
-returns as a new member, by a full recovery.
+An overwritten member is trusted only if no better copy of its data is available. Otherwise it
+returns as a new member, by a full recovery. This module does no I/O.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ from mdcluster.requests.wish import Looks, Wish
 def before_start(
     args: AssembleArgs, state: ArrayState, named: Looks, visible: Looks
 ) -> tuple[Wish, ...]:
-    """visible: the members that this node finds, named or not."""
+    """Return the changes that precede the start. `visible` has all members found on this node."""
     given = _by_device(state, named)
     looks = _by_device(state, visible) | given
     damaged = [m for m in state.writable if m.device in given and given[m.device].overwritten]
@@ -70,7 +70,7 @@ def _as_new(member: Member, device: DeviceId, seen: Look) -> NewMember:
 
 
 def _rank(seen: Look) -> tuple[bool, Stamp, bool, bool]:
-    """Current before old, the less old first, then intact, then without a foreign signature."""
+    """Rank a copy by preference: current, then least outdated, intact, and free of signatures."""
     age = seen.last_commit.stamp if seen.outdated and seen.last_commit else ZERO
     return not seen.outdated, age, not seen.overwritten, seen.tail_signature_bytes is None
 
@@ -82,7 +82,7 @@ def _has_better_copy(state: ArrayState, member: Member, looks: Mapping[DeviceId,
 
 
 def _list_filler(state: ArrayState, looks: Mapping[DeviceId, Look]) -> tuple[Wish, ...]:
-    """An old copy that stays in use has filler in the ranges that were unreadable in its time."""
+    """Mark as unreadable the ranges that were unreadable in an old copy which stays in use."""
     used = (m for m in state.in_sync if m.device in looks and not _has_better_copy(state, m, looks))
     old = (looks[m.device] for m in used if looks[m.device].outdated)
     new = that_fit(state, difference(union(*(seen.unreadable for seen in old)), state.unreadable))

@@ -1,6 +1,6 @@
-"""--resolve-fork: keep one half of a forked array, and add the other half's disks as new members.
+"""`--resolve-fork`, which keeps one half of a fork and adds the other's disks as new members.
 
-Each step leaves the remaining disks recognisable as forked, so an interrupted request is repeated.
+Each step leaves the remaining disks recognisably forked, so an interrupted request can be rerun.
 """
 
 import time
@@ -27,13 +27,13 @@ from mdcluster.requests.names import find_array, shown
 from mdcluster.requests.wish import Wish
 
 _Steps = tuple[list[ArrayChange], list[Look]]
-"""The changes that leave one half, and the devices to add afterwards."""
+"""The changes that reduce the array to the kept half, and the devices to add afterwards."""
 
 
 async def resolve_fork(
     args: ResolveForkArgs, arrays: Sequence[ArrayState], looks: Sequence[Look], forks: Forks
 ) -> tuple[Wish, ...]:
-    """looks: of `args.keep` first, then of every member that this node sees."""
+    """Build the changes. `looks` has the scan of `args.keep`, then those of all visible members."""
     state, keep = find_array(arrays, args.array), looks[0]
     mine = [seen for seen in looks[1:] if seen.array == state.uuid]
     forked = [one for seen in mine if (one := await forks.check(seen))]

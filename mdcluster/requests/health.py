@@ -1,4 +1,4 @@
-"""The health of each array and of the cluster: the one source for every report and test. Pure."""
+"""Assessment of array and cluster health, on which every health report is based. It does no I/O."""
 
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -19,20 +19,20 @@ from mdcluster.requests.views import names_of
 from mdcluster.requests.waits import with_cures
 
 PROBLEMS_MAX: Final = 64
-"""Per reply, the worst first."""
+"""The most problems in one reply. The worst problems are kept."""
 SHARED_AFTER_MS: Final = 500
-"""Shorter waits are part of normal operation, and not sent to other nodes."""
+"""Shorter waits are part of normal operation, and are not sent to other nodes."""
 SLOW_MS: Final = 5000
 MIGRATION_MS: Final = 900_000
-"""After this long, a second owner was probably left behind."""
+"""A migration that takes this long has probably left a second owner behind by mistake."""
 
 _OF_NODE: Final = frozenset({Cause.WRITER, Cause.LEASE, Cause.HUNG})
-"""They concern every array of the node that reports them."""
+"""The causes that affect every array on the reporting node."""
 _BLOCKING: Final = _OF_NODE | {
     *(Cause.PATH, Cause.SUSPENDED, Cause.UNRELEASED, Cause.CATCHING_UP),
     *(Cause.LEAVING, Cause.LEFT, Cause.UNKNOWN, Cause.REQUESTS),
 }
-"""I/O waits or fails on the node that reports them."""
+"""The causes that make I/O wait or fail on the reporting node."""
 _DEGRADING: Final = frozenset(
     {Cause.FENCING, Cause.MEMBER, Cause.UNGATED, Cause.FORK, Cause.RUNNER, Cause.RETRY}
     | {Cause.STATE_DIRECTORY, Cause.VOTE, Cause.IO_ERROR}
@@ -46,7 +46,7 @@ _Finding = tuple[Health, Waiting]
 
 
 class Condition(NamedTuple):
-    """serving: the nodes that run the array and answer."""
+    """A health rating and its reasons. `serving` names the responsive nodes that run the array."""
 
     health: Health
     problems: tuple[Waiting, ...] = ()
@@ -60,15 +60,15 @@ def _is_problem(wait: Waiting) -> bool:
 
 
 def worth_sharing(waits: Iterable[Waiting]) -> tuple[Waiting, ...]:
-    """What other nodes need for their own verdict."""
+    """Return the waits that other nodes need for their own health assessment."""
     lasting = (w for w in waits if w.since_ms >= SHARED_AFTER_MS and w.cause != Cause.WRITER)
     return tuple(w for w in lasting if _is_problem(w) or w.cause == Cause.SLOW)
 
 
 class Assessment:
-    """local: this node's waits. shared: those of other nodes, by their names.
+    """A health assessment from this node's waits (`local`) and its peers' (`shared`, by name).
 
-    absent: disks that this node no longer finds, so that no cure relies on them.
+    `absent` has the disks that this node no longer finds, so that no cure relies on them.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class Assessment:
     def with_slow_members(
         self, waits: Iterable[Waiting], states: Iterable[ArrayState]
     ) -> tuple[Waiting, ...]:
-        """With one entry for each slow member, in place of the nodes' single reports."""
+        """Return the waits, with all nodes' reports of a slow member merged into one entry."""
         found = [wait for wait in waits if wait.cause != Cause.SLOW]
         for state in states if self._slow else ():
             for member in state.in_sync:
@@ -148,7 +148,8 @@ class Assessment:
         if state.active or state.sync_only:
             health = Health.BLOCKED if wanted_here or state.sync_only else Health.DEGRADED
             found += [(health, wait) for wait in self._of_node]
-        for name in serving:  # a node without a lease serves nothing
+        # A problem of a serving node, such as a lost lease, degrades the array.
+        for name in serving:
             waits = (wait for _, wait in self._by_subject.get(name, ()))
             found += [(Health.DEGRADED, wait) for wait in waits if wait.cause in _OF_NODE]
         silences = (wait for _, wait in found if wait.cause in (Cause.FENCING, Cause.ANSWER))
@@ -173,13 +174,13 @@ class Assessment:
         return found
 
     def _about(self, array: str) -> list[_Finding]:
-        """A node may have the same name."""
+        """Return the findings about an array, excluding those about a node of the same name."""
         of_nodes = (Cause.STATE_DIRECTORY, Cause.VOTE)
         return [one for one in self._by_subject.get(array, ()) if one[1].cause not in of_nodes]
 
 
 def _condition(findings: Iterable[_Finding], serving: tuple[str, ...] = ()) -> Condition:
-    """Failing requests come after the causes that may explain them."""
+    """Rate the findings, worst first. Failing requests are listed after their possible causes."""
     ranked = sorted(findings, key=lambda x: (_ORDER.index(x[0]), x[1].cause == Cause.REQUESTS))
     problems = tuple(dict.fromkeys(with_cures(wait) for _, wait in ranked))[:PROBLEMS_MAX]
     return Condition(ranked[0][0] if ranked else Health.HEALTHY, problems, serving)
@@ -196,7 +197,7 @@ def _not_served(state: ArrayState, node: str) -> Waiting:
 def _single_point_of_failure(
     state: ArrayState, level: int, absent: Container[DeviceId]
 ) -> Waiting | None:
-    """Unless every role is in sync, and the data survives the loss of any member and any site."""
+    """Return why the array lacks redundancy, or None if it survives losing any member or site."""
     name, by = state.name, tuple[str, ...]()
     if state.degraded:
         text = f"is degraded: {len(state.in_sync)} of {state.raid_disks} members are in sync"
@@ -237,7 +238,7 @@ def _before_sync(state: ArrayState, level: int) -> str:
 
 
 def _slow_member(reports: Sequence[Waiting], serving: Sequence[str]) -> Waiting:
-    """A disk is slow for every node; a path is slow for one."""
+    """Merge the reports. If only some nodes see the delay, blame their paths and not the disk."""
     nodes = sorted({wait.by[0] for wait in reports})
     where, ends = ", ".join(nodes), "the disk or the path to it is faster"
     if unaffected := [node for node in serving if node not in nodes]:
@@ -265,7 +266,7 @@ def _of_peers(status: ClusterStatus) -> Iterator[Waiting]:
 
 
 def word_for(word: ArrayWord, condition: Condition) -> ArrayWord:
-    """An array is clean only while nothing but redundancy is missing, as in "clean, degraded"."""
+    """Return "active" instead of "clean" if the array has any problem besides being degraded."""
     troubled = any(wait.cause != Cause.DEGRADED for wait in condition.problems)
     return ArrayWord.ACTIVE if troubled and word is ArrayWord.CLEAN else word
 
@@ -275,7 +276,7 @@ def in_detail(detail: ArrayDetail, condition: Condition) -> ArrayDetail:
 
 
 def in_mdstat(array: MdstatArray, condition: Condition | None) -> MdstatArray:
-    """The same object if it shows that already, so that its text need not be made again."""
+    """Add the health to a row. An unchanged row is returned itself, so its text stays cached."""
     condition = condition or Condition(Health.HEALTHY)
     causes = tuple(dict.fromkeys(str(wait.cause) for wait in condition.problems))
     if (array.health, array.causes) == (condition.health, causes):

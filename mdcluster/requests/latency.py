@@ -1,4 +1,4 @@
-"""Recognises a slow member on one node, against its own past and its mirrors. Pure.
+"""Detection of a slow member on one node, compared with its own history and with its mirrors.
 
 A member at a far site is slower than its mirror all the time, and load slows all members down.
 So only the growth of a member's latency counts, relative to the growth of its mirrors'.
@@ -13,7 +13,7 @@ from mdcluster.core.model import DeviceId
 SLOW_MIN_MS: Final = 20.0
 FACTOR: Final = 4.0
 USUAL_MIN_MS: Final = 1.0
-"""Below this, a latency is mostly the noise of the host."""
+"""The floor for a member's usual latency. Lower values are mostly noise from the host."""
 CONFIRM_SAMPLES: Final = 5
 HISTORY_SAMPLES: Final = 600
 
@@ -23,7 +23,7 @@ class _History:
     usual_ms: float = 0
     samples: int = 0
     recent_ms: float = 0
-    score: int = 0  # suspicious samples raise it and others lower it, within CONFIRM_SAMPLES
+    score: int = 0  # +1 per suspicious sample, -1 per normal sample; 0 to `CONFIRM_SAMPLES`
     is_slow: bool = False
 
     @property
@@ -39,13 +39,13 @@ class _History:
 
 
 class MemberLatencies:
-    """Of one array."""
+    """The latency history of one array's members."""
 
     def __init__(self) -> None:
         self._members: dict[DeviceId, _History] = {}
 
     def sample(self, latencies_ms: Mapping[DeviceId, float], exempt: Collection[DeviceId]) -> None:
-        """exempt: members whose load differs from their mirrors'. They still serve as mirrors."""
+        """Record a sample. `exempt` members serve for comparison, but are never judged slow."""
         self._members = {x: self._members.get(x) or _History() for x in latencies_ms}
         for device, history in self._members.items():
             history.recent_ms = latencies_ms[device]
@@ -56,7 +56,7 @@ class MemberLatencies:
             history.note(suspicious=stands_out and device not in exempt)
 
     def slow(self) -> dict[DeviceId, str]:
-        """With the figures, in words."""
+        """Return the slow members, each with a description of its current and usual latency."""
         return {
             device: f"a request takes {one.recent_ms:.0f} ms instead of {one.usual_ms:.1f} ms"
             for device, one in self._members.items()

@@ -1,4 +1,4 @@
-"""The arrays of the mdstat copy. It is refreshed with every change, so unchanged rows are kept."""
+"""The rows of the daemon's copy of mdstat, cached because every change refreshes the file."""
 
 from collections.abc import Mapping
 
@@ -26,7 +26,7 @@ class MdstatRows:
         scope: Scope,
         conditions: Mapping[ArrayId, Condition] | None = None,
     ) -> MdstatData:
-        """here: only its time, paths and numbers are used."""
+        """Return the current rows. Only the time, paths and device numbers of `here` are used."""
         self._drop_outdated(view, here)
         states, rows = views.states_of(view), {}
         if any(state.sync for state in states):
@@ -34,7 +34,7 @@ class MdstatRows:
         for state in states:
             row = self._rows.get(state.uuid)
             if row is None or row[0] is not state or state.sync is not None:
-                # Resource agents take a line in /proc/mdstat for an array that runs on this host.
+                # Resource agents assume that an array listed in /proc/mdstat runs on this host.
                 hidden = is_stopped_here(view, state, scope)
                 row = state, None if hidden else views.mdstat_array(view, here, state, self._speeds)
             rows[state.uuid] = row

@@ -1,4 +1,4 @@
-"""What people call arrays, devices and nodes, resolved to what the core calls them. Pure."""
+"""Resolution of the names that users give to arrays, devices and nodes. It does no I/O."""
 
 import re
 from collections.abc import Container, Iterable, Mapping, Sequence
@@ -23,13 +23,13 @@ _LISTED_MAX = 64
 
 
 def shown(text: str) -> str:
-    """What a user wrote, short and printable."""
+    """Shorten and escape user input for use in a message."""
     cut = text if len(text) <= _SHOWN_MAX else text[: _SHOWN_MAX - 3] + "..."
     return ascii(cut)[1:-1]
 
 
 def uuid_in(text: str) -> UUID | None:
-    """A UUID written canonically or as mdadm does (8:8:8:8), None if it is none."""
+    """Parse a UUID in canonical or mdadm's (8:8:8:8) form. Return None if the text is no UUID."""
     digits = text.translate(_SEPARATORS)
     return UUID(digits) if _HEX.fullmatch(digits) else None
 
@@ -40,9 +40,9 @@ def with_paths(
     paths: Mapping[DeviceId, str],
     former_paths: Mapping[DeviceId, str],
 ) -> str:
-    """A sentence of the core, which calls devices by their UUIDs, with their paths here instead.
+    """Replace the device UUIDs in a message from the core with the devices' paths on this node.
 
-    A member that is not to be found here goes by the path that it had, and its number.
+    A member that is missing on this node is shown with its former path and its number.
     """
     if not _UUID.search(text):
         return text
@@ -65,7 +65,7 @@ def with_paths(
 
 
 def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, Snapshot] | None:
-    """The snapshot of this name, path or UUID, with the array that it was split from."""
+    """Return the array and its snapshot that has this name, path or UUID, or None."""
     for state in arrays:
         snapshot = state.snapshot
         if snapshot and (snapshot.name == plain_name(text) or snapshot.uuid == str(uuid_in(text))):
@@ -74,7 +74,7 @@ def find_snapshot(arrays: Iterable[ArrayState], text: str) -> tuple[ArrayState, 
 
 
 def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
-    """The array of this name, path or UUID; or the only one whose superblocks call it so."""
+    """Return the array with this name, path or UUID, or else with this unique superblock name."""
     known = tuple(arrays)
     name, uuid = plain_name(text), uuid_in(text)
     for state in known:
@@ -107,20 +107,20 @@ def find_array(arrays: Iterable[ArrayState], text: str) -> ArrayState:
 
 
 def set_names(set_name: str) -> tuple[str, ...]:
-    """What an array with this name in its superblocks can be called by: `NAME` of `HOST:NAME`."""
+    """Return the names that match a superblock's name: `HOST:NAME` also matches `NAME`."""
     return tuple(dict.fromkeys((set_name, set_name.rpartition(":")[2]))) if set_name else ()
 
 
 def find_node(names: Mapping[NodeId, str], there: Container[NodeId], text: str) -> NodeId:
-    """The node of this name or UUID; of several of that name the one that is there."""
+    """Return the node with this name or UUID. If several match, prefer a connected node."""
     found = find_nodes(names, text)
     return next((node for node in found if node in there), found[0])
 
 
 def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
-    """The node of this UUID, or all that were seen under this name.
+    """Return the node with this UUID, or all nodes that were seen under this name.
 
-    A host that was replaced, or has lost its state directory, is another node than before.
+    A host that was replaced, or has lost its state directory, keeps its name but gets a new UUID.
     """
     uuid = uuid_in(text)
     found = tuple(
@@ -139,9 +139,9 @@ def find_nodes(names: Mapping[NodeId, str], text: str) -> tuple[NodeId, ...]:
 def find_member(
     state: ArrayState, text: str, paths: Mapping[DeviceId, str], seen: Look | None
 ) -> Member:
-    """The member at this path, or with this device UUID or number.
+    """Return the member with this path, device UUID or number.
 
-    paths: where devices are on this node. seen: what stands at the path now, if it is one.
+    `paths` has the members' paths on this node. `seen` is the scan of `text`, if that is a path.
     """
     uuid = uuid_in(text)
     for member in state.members:
@@ -154,7 +154,7 @@ def find_member(
         if member_seen is not None:
             return member_seen
     elif (gone := _by_path(state.members, text, paths)) is not None:
-        return gone  # it cannot be read any more: its last known place has to do
+        return gone  # The device is unreadable, so its last known path identifies it.
     why = f": {belongs_to(seen)}" if seen is not None else ""
     if seen is not None and seen.array is not None and uuid_in(seen.array) == uuid_in(state.uuid):
         why = Hint(": it was removed; to add it, run ", mdcadm(state.name, "--add", text))
@@ -164,7 +164,7 @@ def find_member(
 
 
 def belongs_to(seen: Look) -> str:
-    """What a device is a member of, by what stands on it."""
+    """Describe the array that the device belongs to, according to its metadata."""
     superblock, header = seen.superblock, seen.header
     if superblock is None:
         return seen.problem or (f"it has {seen.in_md}" if seen.in_md else "it has no superblock")

@@ -1,4 +1,4 @@
-"""Gives new and returning members their site and their write-mostly flag. Pure."""
+"""Assignment of sites and write-mostly flags to new and re-added members. It does no I/O."""
 
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -12,7 +12,7 @@ from mdcluster.requests.wish import Wish
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """All by path. readwrite: members that lose the write-mostly flag when they return."""
+    """Sites and flags by device path. `readwrite` members lose write-mostly when re-added."""
 
     sites: Mapping[str, str]
     write_mostly: Container[str] = ()
@@ -32,7 +32,8 @@ def new_paths(wishes: Sequence[Wish]) -> Iterator[str]:
 
 
 def placed(wish: Wish, placement: Placement, arrays: Sequence[ArrayState], *, force: bool) -> Wish:
-    """force: only --force overrules the sites; --run, which the wish counts as force, does not."""
+    """Add sites and flags to the change. `force` is true only for `--force`, which overrides the
+    site rules. `wish.force` cannot be used for that, because `--run` also sets it."""
     change = wish.change
     if isinstance(change, CreateArray):
         change = replace(change, members=tuple(map(placement.of, change.members)))

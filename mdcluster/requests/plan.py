@@ -1,8 +1,7 @@
-"""A plan of the core in words: what each node would do for a change. Pure.
+"""Descriptions of dry runs: the steps that each node would take for a change.
 
-What md would be told is found by the planner that tells it (:mod:`mdcluster.md.plan`), from the
-state as it is to the one that would be committed; the rest follows the pipeline of
-`mdcluster.core.leader.commits`.
+The md steps come from the real planner, `mdcluster.md.plan`. The other steps mirror the commit
+pipeline in `mdcluster.core.leader.commits`. This module does no I/O.
 """
 
 from collections.abc import Iterator, Sequence
@@ -39,7 +38,7 @@ NO_SLOT = 0
 
 
 def in_words(changes: Sequence[Change], plan: Plan, names: Names) -> PlanData:
-    """What these changes would do, as the writer has found out."""
+    """Describe the effects of the changes, from the `plan` that the writer's dry run returned."""
     told = []
     for change, outlook in zip(changes, plan.outlooks, strict=True):
         known = {new.device: new.path for new in _new_members(change)}
@@ -76,12 +75,12 @@ def _cut_off(before: ArrayState | None, after: ArrayState) -> Iterator[str]:
 
 
 def nothing(names: Names) -> PlanData:
-    """There is nothing to do."""
+    """Describe a request that needs no change."""
     return PlanData(names.writer, ())
 
 
 def taken_as_dead(node: str, names: Names) -> PlanData:
-    """--fence-ack: no commit by itself, but all that waited for the fencing goes on."""
+    """Describe `--fence-ack`, which commits nothing itself but ends all waits for the fencing."""
     goes_on = f"{node} is dropped from every array, and operations waiting for its fencing continue"
     risk = "data may be corrupted if the node can still write"
     return PlanData(
@@ -98,7 +97,7 @@ def taken_as_dead(node: str, names: Names) -> PlanData:
 
 
 def read_again(names: Names) -> PlanData:
-    """--reload: whether the files are right is known only when they are read."""
+    """Describe `--reload`. The dry run does not read or validate the configuration files."""
     follow = (
         f"once a majority of voters have loaded the same clusterips, {names.writer} applies it: "
         "one voter"
@@ -156,11 +155,8 @@ def _hand_over(kind: str, change: HandOver, names: Names) -> ChangePlan:
     )
 
 
-# --- before the commit ---------------------------------------------------------------------------
-
-
 def _first(change: Change, outlook: Outlook, names: Names) -> Iterator[NodePlan]:
-    """The round that the change needs."""
+    """Yield each node's steps in the round that precedes the commit, if the change needs one."""
     devices = [names.device(new.device) for new in _new_members(change)]
     if isinstance(change, ReAddMember | EraseDevice):
         devices = [names.device(change.device)]
@@ -186,11 +182,8 @@ def _first(change: Change, outlook: Outlook, names: Names) -> Iterator[NodePlan]
         yield NodePlan(names.node(life), steps)
 
 
-# --- what is done then ---------------------------------------------------------------------------
-
-
 def _nodes(outlook: Outlook, names: Names) -> Iterator[NodePlan]:
-    """The writer's projection, then what md is told on each node that runs the array."""
+    """Yield the writer's superblock writes, then the md steps of each node that runs the array."""
     before, after = outlook.before, outlook.after
     if isinstance(after, ClusterState):
         return

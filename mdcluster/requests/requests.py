@@ -1,4 +1,4 @@
-"""Verbs to wishes: reads the devices that a request names, then lets `build` decide."""
+"""Translation of verbs into changes: scans the devices in a request, then calls `build`."""
 
 import asyncio
 import time
@@ -62,29 +62,29 @@ from mdcluster.requests.wish import Wish
 
 
 class DeviceLook(Protocol):
-    """Reads devices of this node; :class:`mdcluster.members.Members`."""
+    """Access to this node's devices, implemented by `mdcluster.members.Members`."""
 
     @property
     def paths(self) -> Mapping[DeviceId, str]:
-        """Where members of this node were seen last."""
+        """The path at which each member was last seen on this node."""
 
     @property
     def former_paths(self) -> Mapping[DeviceId, str]:
-        """Where those were that are not to be found now."""
+        """The last paths of the members that can no longer be found."""
 
     async def look(self, paths: Iterable[str]) -> dict[str, Look]: ...
 
     async def with_history(self, looks: Mapping[str, Look]) -> dict[str, Look]: ...
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
-        """The change that takes these members of a plain array in."""
+        """Build the change that adopts the plain md array on these devices."""
 
     async def present(self) -> Mapping[DeviceId, str]:
-        """Every member that is to be seen on this node right now, and where."""
+        """Return the path of every member that is currently visible on this node."""
 
 
 class Requests:
-    """For one daemon. view: what the core knows now."""
+    """Builds the changes for one daemon's requests. `view` returns the core's current state."""
 
     def __init__(
         self,
@@ -104,9 +104,9 @@ class Requests:
         self._now_s = now_s
 
     async def wishes(self, verb: Verb, args: Args) -> tuple[Wish, ...]:
-        """The changes to propose, in order; none if there is nothing to do.
+        """Return the changes to propose, in order, or no changes if there is nothing to do.
 
-        RequestError if the verb cannot be meant so; also for verbs that propose nothing.
+        Raise RequestError if the arguments are invalid, or if the verb is not a change.
         """
         if isinstance(args, SplitArgs):
             looks = await self._devices.look([args.device] if args.device.startswith("/") else [])
@@ -117,11 +117,11 @@ class Requests:
             found = (keep, *seen.values())
             return await resolve_fork(args, states_of(self._view()), found, self._forks)
         if isinstance(args, RejoinArgs):
-            await self._devices.present()  # nothing else looks for a member that is split off
+            await self._devices.present()  # Rescan, since nothing else tracks a split-off member.
         if wish := snapshots.wish_for(verb, args, self._view(), self._known):
             return (wish,)
         wishes = await self._of_arrays_and_nodes(verb, args)
-        if not isinstance(args, CreateArgs):  # it has asked before it replaces an array
+        if not isinstance(args, CreateArgs):  # `--create` has already asked for confirmation.
             wishes = tuple(map(self._with_warning, wishes))
         if isinstance(args, CreateArgs | ManageArgs | MemberArgs | GrowArgs):
             return await self._placed(wishes, args)
@@ -153,7 +153,7 @@ class Requests:
         return tuple(placed(wish, placement, states_of(view), force=args.force) for wish in wishes)
 
     async def _all_names(self, devices: Sequence[str]) -> set[str]:
-        """The paths by which a change may name these devices."""
+        """Return all the paths by which a change may refer to these devices."""
         paths = [device for device in devices if device.startswith("/")]
         looks = (await self._devices.look(paths)).values() if paths else ()
         return {*paths, *(name for seen in looks for name in (seen.path, seen.everywhere) if name)}
@@ -184,7 +184,8 @@ class Requests:
             return (build.still(verb, args, states_of(self._view()), self._now_s()),)
         if isinstance(args, ActionArgs):
             view = self._view()
-            now_s = self._now_s() if view.cluster.level >= 3 else 0  # level 2 cannot store it
+            # Feature level 2 cannot store the start time.
+            now_s = self._now_s() if view.cluster.level >= 3 else 0
             return (build.action(args, states_of(view), now_s),)
         if isinstance(args, GrowArgs):
             if args.raid_disks is None and (args.size_max or args.size_sectors is not None):
@@ -224,7 +225,7 @@ class Requests:
         return build.admit(args, view.cluster, names, there)
 
     def _refuse_shared_history(self, looks: Iterable[Look]) -> None:
-        """`--create --run` in a boot script must not destroy an array that has changed clusters."""
+        """Keep a boot script's `--create --run` from destroying an array that changed clusters."""
         view = self._view()
         known = {s.uuid for s in states_of(view)} | {gone.array for gone in view.cluster.gone}
         for seen in looks:
@@ -243,7 +244,7 @@ class Requests:
                 raise RequestError(adopted_reason(seen.path, seen.other_cluster, hint))
 
     async def _refuse_copies(self, listed: Collection[Look]) -> None:
-        """Members are found by UUID, so listing a snapshot would start the original."""
+        """Refuse a copy of a member: members are found by UUID, so the original would start."""
         present = await self._devices.present() if listed else {}
         paths = {x.path: present[x.device] for x in listed if x.device and x.device in present}
         members = await self._devices.look(tuple(paths.values()))
@@ -254,7 +255,7 @@ class Requests:
                 )
 
     async def _adopt(self, args: AdoptArgs) -> Wish:
-        """MdclusterError tells what stands against one of the members."""
+        """Build an adoption. Raise MdclusterError if any of the devices cannot be adopted."""
         paths = tuple(dict.fromkeys(args.devices))
         if bad := [path for path in paths if not path.startswith("/")]:
             raise RequestError(f"{shown(bad[0])} is not an absolute device path")
@@ -288,12 +289,12 @@ class Requests:
         return build.erase(args, states_of(self._view()), looks, build.Places({}, present))
 
     async def _manage(self, args: ManageArgs) -> tuple[Wish, ...]:
-        """Each step is meant of the array as those before it will leave it."""
+        """Build the changes for several steps, each against the state that earlier steps leave."""
         arrays = states_of(self._view())
-        new: dict[str, DeviceId] = {}  # nothing of them stands on the devices yet
+        new: dict[str, DeviceId] = {}  # UUIDs of added devices, which have no superblock yet
         wishes: list[Wish] = []
-        refused = ""  # what first stands against it; what follows from that explains nothing
-        doubts: list[str] = []  # of all steps: force overrules them all
+        refused = ""  # the first predicted refusal, which explains any later errors
+        doubts: list[str] = []  # the warnings of all steps, since one confirmation overrides all
         for step, named in _without_sets(args.steps, find_array(arrays, args.array)):
             device, by = new.get(named, named), new.get(step.by or "", step.by)
             one: MemberArgs | ReplaceArgs = MemberArgs(
@@ -316,12 +317,13 @@ class Requests:
                     new[step.device] = wish.change.member.device
                 wishes.append(replace(wish, step=self._told(step, wish)))
         if doubts:
-            await self._placed(tuple(wishes), args)  # a confirmation must not overrule the sites
+            # Check the site rules now, because a confirmed retry would override them.
+            await self._placed(tuple(wishes), args)
             raise RequestError(Reason(Code.NEEDS_CONFIRMATION, "; ".join(doubts), IF_OVERWRITTEN))
         return tuple(wishes)
 
     def _told(self, step: MemberStep, wish: Wish) -> MemberStep:
-        """The step as it is done, with the device that a word like `faulty` stands for."""
+        """Return the step to report, with its actual verb and with keywords resolved to devices."""
         if step.verb is Verb.ATTACH:
             verb = Verb.READD if isinstance(wish.change, ReAddMember) else Verb.ADD
             step = step._replace(verb=verb)
@@ -332,7 +334,7 @@ class Requests:
 
     @property
     def _known(self) -> Mapping[DeviceId, str]:
-        """Where each member is, or was."""
+        """The current or last known path of each member."""
         return {**self._devices.former_paths, **self._devices.paths}
 
     async def _members(
@@ -355,7 +357,7 @@ class Requests:
         return wishes
 
     async def _refuse_forked(self, wishes: Sequence[Wish]) -> None:
-        """The writer checks too, but only after refusals that advise overwriting the disk."""
+        """Refuse to re-add a forked member. The writer would first advise overwriting the disk."""
         paths = [wish.change.path for wish in wishes if isinstance(wish.change, ReAddMember)]
         if self._forks is not None and paths:
             for seen in (await self._devices.look(paths)).values():
@@ -366,8 +368,8 @@ class Requests:
 def _without_sets(
     steps: Sequence[MemberStep], state: ArrayState
 ) -> Iterator[tuple[MemberStep, str]]:
-    """Each step with a device of it. To remove `set-A` is to remove those that had it when the
-    request was made: once they have failed they have none."""
+    """Yield each step with its device, expanding the removal of a raid10 set such as `set-A`.
+    The set is resolved first, because members that an earlier step fails belong to no set."""
     for step in steps:
         if step.verb is Verb.REMOVE and step.device in build.SETS:
             yield from ((step, member.device) for member in build.in_set(state, step.device))

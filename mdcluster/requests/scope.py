@@ -1,4 +1,4 @@
-"""Whether a start or stop is for this node or for the cluster. Pure."""
+"""The scope of a start or stop: this node, or the whole cluster. This module does no I/O."""
 
 from dataclasses import replace
 
@@ -10,7 +10,7 @@ from mdcluster.requests.wish import Wish
 
 
 def scoped(wish: Wish, scope: Scope, view: NodeView) -> Wish:
-    """The start or stop, limited to this node if the scope says so."""
+    """Limit a start or stop to this node, unless the scope is the whole cluster."""
     if scope is Scope.CLUSTER or not isinstance(wish.change, StartArray | StopArray):
         return wish
     if not _is_data_node(view):
@@ -26,7 +26,7 @@ def scoped(wish: Wish, scope: Scope, view: NodeView) -> Wish:
 
 
 def is_stopped_here(view: NodeView, state: ArrayState, default: Scope) -> bool:
-    """Whether the array counts as absent from this host, as after mdadm's --stop."""
+    """Return whether the array counts as absent from this host, as after mdadm's `--stop`."""
     per_node = state.active or state.exclusive or default is Scope.NODE
     return per_node and _is_data_node(view) and not state.is_started_on(view.me.node)
 

@@ -1,4 +1,4 @@
-"""Requests that make or name a snapshot, turned into changes. Pure."""
+"""Construction of the changes for snapshot requests. This module does no I/O."""
 
 from collections.abc import Mapping
 from uuid import uuid4
@@ -27,7 +27,7 @@ Paths = Mapping[DeviceId, str]
 
 
 def split(args: SplitArgs, view: NodeView, looks: Looks, paths: Paths, now_s: int) -> Wish:
-    """By default the last role goes: pinned reads use the first."""
+    """Build a split. It takes the last role by default, because pinned reads use the first."""
     state = find_array(states_of(view), args.array)
     member = max(state.in_sync, key=lambda m: m.role)
     if args.device:
@@ -37,14 +37,14 @@ def split(args: SplitArgs, view: NodeView, looks: Looks, paths: Paths, now_s: in
 
 
 def named(args: Args, view: NodeView) -> tuple[ArrayState, Snapshot] | None:
-    """The snapshot that this request is about, if any, with its array."""
+    """Return the array and the snapshot that this request names, or None."""
     if isinstance(args, AssembleArgs | StopArgs | RejoinArgs):
         return find_snapshot(states_of(view), args.array)
     return None
 
 
 def wish_for(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Wish | None:
-    """None if the request is not about a snapshot."""
+    """Build the change for a request that names a snapshot. Return None for other requests."""
     found = named(args, view)
     if found is None:
         if isinstance(args, RejoinArgs):
@@ -72,7 +72,7 @@ def wish_for(verb: Verb, args: Args, view: NodeView, paths: Paths) -> Wish | Non
 
 
 def _overrides_readers(snapshot: Snapshot, view: NodeView, *, force: bool) -> bool:
-    """--force overrides only nodes that cannot be asked to stop."""
+    """Return whether `force` overrides the readers. Connected readers are never overridden."""
     if not snapshot.readers:
         return False
     connected = [node for node in snapshot.readers if node in alive(view)]

@@ -1,4 +1,4 @@
-"""How fast passes go and when they will end, from positions seen over the last seconds."""
+"""Estimation of sync speeds from the positions seen in the last few seconds."""
 
 from collections import deque
 from dataclasses import dataclass, field
@@ -17,13 +17,13 @@ class _Track:
 
 
 class Speeds:
-    """Feed `note` whenever a position is known; ask `kib_per_s`."""
+    """The recent positions of each array's sync. `note` records them, and `kib_per_s` uses them."""
 
     def __init__(self) -> None:
         self._tracks: dict[ArrayId, _Track] = {}
 
     def note(self, array: ArrayId, serial: int, position_sectors: int, now_ms: int) -> None:
-        """The pass is complete up to here at this time; another serial begins anew."""
+        """Record a sync's position. A new `serial` means a new sync, and resets the samples."""
         track = self._tracks.get(array)
         if track is None or track.serial != serial:
             self._tracks.pop(array, None)
@@ -37,7 +37,7 @@ class Speeds:
             track.seen.popleft()
 
     def kib_per_s(self, array: ArrayId, serial: int) -> int:
-        """Over the time noted, at most SPAN_MS; 0 while it cannot be told."""
+        """Return the mean speed over roughly the last `SPAN_MS`, or 0 with too few samples."""
         track = self._tracks.get(array)
         if track is None or track.serial != serial or len(track.seen) < 2:
             return 0

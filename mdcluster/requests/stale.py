@@ -1,8 +1,8 @@
-"""`--create` over the members of an earlier array: which devices must not count as in sync. Pure.
+"""Detection of stale devices when `--create` reuses the members of an earlier array.
 
 A new array's first resync copies from its first member, and takes a bad sector from any other. A
 device without the current data therefore starts as a spare, takes its role at once, and is
-recovered from a current one.
+recovered from a current member. This module does no I/O.
 """
 
 from collections.abc import Sequence
@@ -24,9 +24,10 @@ def roles_to_recover(
     *,
     assume_clean: bool,
 ) -> set[int]:
-    """devices: by role. orders: the roles that hold the same data, the source of a resync first.
+    """Return the roles that must be recovered. Raise RequestError if the source would be stale.
 
-    old: the stopped array that is replaced. RequestError if only stale data could be copied.
+    `devices` is indexed by role. Each item of `orders` lists the roles that mirror the same data,
+    starting with the resync source. `old` is the stopped array that is being replaced, if any.
     """
     present = {role: seen for role, seen in enumerate(devices) if seen is not None}
     own = {role: seen for role, seen in present.items() if _was_member(seen, name, old)}
@@ -62,7 +63,7 @@ def roles_to_recover(
 
 
 def _was_member(seen: Look, name: str, old: ArrayState | None) -> bool:
-    """Without a record of the array, its name in the superblock has to do."""
+    """Return whether the device belonged to `old` or, without `old`, to an array of this name."""
     if seen.left_by is None:
         return False
     if old is not None:
@@ -71,14 +72,15 @@ def _was_member(seen: Look, name: str, old: ArrayState | None) -> bool:
 
 
 def _is_current(seen: Look, members: Sequence[Look], old: ArrayState | None) -> bool:
-    """The superblocks count too: this node's record may be behind, or the disk an old copy."""
+    """Return whether the device has the current data according to both `old` and the superblocks.
+    Neither is enough alone: this node's state may be outdated, and the disk may be an old copy."""
     if old is not None and seen.left_by not in {(old.uuid, m.device) for m in old.in_sync}:
         return False
     superblock = seen.superblock
     if superblock is None:
-        return True  # torn, but on record as in sync
+        return True  # The superblock is torn, but the stored state lists the member as in sync.
     peers = (one.superblock for one in members if one.array == seen.array)
-    # A member whose superblock was zeroed still has its commits.
+    # A member whose superblock was zeroed still has commit records in its cluster area.
     zeroed = (one.last_commit for one in members if one.superblock is None and old is None)
     commits = (one.stamp for one in zeroed if one is not None and one.key == seen.array)
     newest = max(one.events for one in (*peers, *commits) if one is not None)

@@ -1,4 +1,4 @@
-"""--continue-without: the checks that come before a node waives its only peer's vote."""
+"""`--continue-without`: the checks before a node continues without its only peer's vote."""
 
 from collections.abc import Callable
 from functools import partial
@@ -24,7 +24,7 @@ DEADLINE_MS: Final = 10_000
 
 
 class Survivor:
-    """One request. Its methods raise RequestError."""
+    """One `--continue-without` request. Its methods raise RequestError to refuse it."""
 
     def __init__(self, view: NodeView, registry: Registry, args: ContinueArgs) -> None:
         self._view = view
@@ -55,11 +55,11 @@ class Survivor:
             if device in self._in_sync:
                 write = partial(mark, path, cluster, view.me.node, view.term + 1)
                 await self._run(device, path, write)
-        await self._check(paths)  # the same command may be running on the peer
+        await self._check(paths)  # Check again, in case the peer is running the same command.
         return PeerWaived(self.peer, view.term)
 
     async def _find(self) -> dict[str, DeviceId]:
-        """Every member of this cluster in sight, also of arrays that this node does not know."""
+        """Return this cluster's visible members by path, including members of unknown arrays."""
         looks = await self._registry.scan()
         for seen in looks:
             if seen.other_cluster and seen.device in self._in_sync and not self._force:

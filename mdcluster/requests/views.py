@@ -1,7 +1,7 @@
-"""What a node knows, as the answers to `status`, `arrays`, `detail`, `mdstat`, `why`. Pure.
+"""The replies to `status`, `arrays`, `detail`, `mdstat` and `why`. This module does no I/O.
 
-The core's view says what is committed and applied; the driver and the registry add what only
-this host knows: paths, dirty chunks, writes in flight. Nothing here waits for a device.
+The core's view supplies the committed and applied state. `Here` adds the facts that only this host
+knows, such as device paths and writes in flight.
 """
 
 import time
@@ -83,13 +83,12 @@ WRITER = "writer"
 
 @dataclass(frozen=True, slots=True)
 class Here:
-    """What only this host knows.
+    """The facts that only this host knows.
 
-    paths, numbers: of devices that were seen (major and minor of block devices). former_paths: of
-    those that are not to be found now. statuses: of the arrays the driver runs. links: by
-    node name. spectators: names of clusterips lines that are. since_s: when nodes came that are
-    here, in seconds since the epoch. now_ms: on the core's clock. left_idle: nodes that ran
-    no array when they disconnected.
+    `now_ms` is on the core's clock. `numbers` has major and minor device numbers. `former_paths`
+    has the last paths of missing members. `links` and `spectators` use node names. `since_s` and
+    `updated_s` have the Unix times of each node's connection and each entry's latest commit.
+    `left_idle` has the nodes that ran no array when they disconnected.
     """
 
     now_ms: int
@@ -105,25 +104,25 @@ class Here:
 
 
 def states_of(view: NodeView) -> tuple[ArrayState, ...]:
-    """Every array: as applied here, or as persisted where nothing was applied yet; by name."""
+    """Return each array's applied state, or its stored state if none is applied, sorted by name."""
     known = {e.state.uuid: e.state for e in view.entries if isinstance(e.state, ArrayState)}
     known |= {state.uuid: state for state in view.states}
     return tuple(sorted(map(as_reported, known.values()), key=attrgetter("name")))
 
 
 def stamps_of(view: NodeView) -> dict[str, Stamp]:
-    """The newest commit of every entry, as applied here, or as persisted."""
+    """Return each entry's applied commit version, or its stored version if none is applied."""
     return {e.key: e.stamp for e in view.entries} | dict(view.applied)
 
 
 def names_of(view: NodeView) -> dict[NodeId, str]:
-    """Names of all nodes that were ever seen or are bound to a line, this one among them."""
+    """Return the names of this node, all voters and every node seen so far."""
     names = {v.node: v.name for v in view.cluster.voters if v.node is not None}
     return names | dict(view.names) | {view.me.node: view.name}
 
 
 def listed_lives(view: NodeView) -> set[Life]:
-    """The incarnations that may still write to some member, as committed or about to be."""
+    """Return the incarnations that may still write to a member, in any stored or applied state."""
     stored = (entry.state for entry in view.entries if isinstance(entry.state, ArrayState))
     listed = set(view.cluster.writers)
     for state in (*stored, *view.states):
@@ -135,7 +134,6 @@ def listed_lives(view: NodeView) -> set[Life]:
 
 
 def status(view: NodeView, here: Here, version: str = "") -> ClusterStatus:
-    """Who is writer, term, lease, quorum, nodes."""
     writing = view.role == WRITER
     io_lease_ms = max(view.io_lease_until_ms - here.now_ms, 0)
     return ClusterStatus(
@@ -172,13 +170,13 @@ def _writer(view: NodeView) -> str:
 
 
 def alive(view: NodeView) -> frozenset[NodeId]:
-    """Who answers, as this node sees it, itself among them."""
+    """Return this node and the nodes that are connected to it."""
     return view.up | {view.me.node}
 
 
 def quorum_of(view: NodeView) -> Quorum:
-    """Of those who have a vote: not the lines of nodes that were never seen, once there is a
-    cluster; its birth needs them all."""
+    """Count the total, needed and available votes. Bootstrap needs every configured voter.
+    Afterwards, a configured node that has never been seen has no vote."""
     voters, there = view.cluster.voters, alive(view)
     if not view.cluster.uuid:
         names = names_of(view)
@@ -192,11 +190,11 @@ def quorum_of(view: NodeView) -> Quorum:
 
 
 def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:
-    """Voters in their order, then who else is here or in clusterips; not who was replaced."""
+    """Yield the voters in order, then other connected or configured nodes, but no replaced ones."""
     there = alive(view)
     seen = sorted(names_of(view).items(), key=lambda pair: (pair[0] in there, pair[0]))
-    nodes = {name: node for node, name in seen}  # of one name that which is here
-    # A voter may go by a new name or address before a commit says so.
+    nodes = {name: node for node, name in seen}  # If nodes share a name, the connected node wins.
+    # A voter may use a new name or address before that change is committed.
     current = {node: name for name, node in nodes.items() if node in there}
     voters: dict[str, NodeId | None] = {}
     for voter in view.cluster.voters:
@@ -209,7 +207,7 @@ def _nodes(view: NodeView, here: Here) -> Iterator[NodeInfo]:
 
 
 def _with_fenced(view: NodeView, here: Here, nodes: tuple[NodeInfo, ...]) -> tuple[NodeInfo, ...]:
-    """An absent voter is fenced once no commit lists it. Without a writer that may be outdated."""
+    """Mark absent voters that no commit lists as fenced, unless this node's state may be stale."""
     absent = {voter.node for voter in view.cluster.voters} - alive(view) - here.left_idle - {None}
     is_current = _writer(view) and (view.role == "spectator" or not view.holding_all)
     if not (absent and is_current):
@@ -222,7 +220,7 @@ def _node(view: NodeView, here: Here, node: NodeId | None, name: str) -> NodeInf
     level = dict(view.levels).get(node, 0) if node is not None else 0
     version = dict(view.versions).get(node, "") if node is not None else ""
     return NodeInfo(
-        version="0.2" if level == FIRST_LEVEL else version,  # that release does not send it
+        version="0.2" if level == FIRST_LEVEL else version,  # Release 0.2 sends no version.
         feature_level=level,
         name=name,
         uuid=node or "",
@@ -246,7 +244,7 @@ def _role(view: NodeView, here: Here, node: NodeId | None, name: str) -> NodeRol
 
 
 def waiting(view: NodeView, array: ArrayId | None = None) -> tuple[Waiting, ...]:
-    """What does not go on, of the cluster or of one array; arrays and nodes by their names."""
+    """Return the waits of the cluster or of one array, with names in place of UUIDs."""
     states = states_of(view)
     names = {str(node): name for node, name in names_of(view).items()}
     names |= {str(state.uuid): state.name for state in states}
@@ -271,7 +269,7 @@ def _two_owners(state: ArrayState, names: dict[str, str]) -> Iterator[Waiting]:
 
 
 def _still(state: ArrayState) -> Iterator[Waiting]:
-    """Why nothing is copied in it, and what ends that."""
+    """Yield a wait if the array is paused, and a wait if it is read-only."""
     if state.paused_s:
         since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(state.paused_s))
         text = f"paused since {since}: no resync, recovery or spare activation"
@@ -290,9 +288,9 @@ def why(
     strangers: Sequence[str] = (),
     refused: Sequence[LinkStatus] = (),
 ) -> WhyData:
-    """All that waits. persist_problem: why this node cannot write its state directory. owned: the
-    members seen here. strangers: what md runs here as an array of the cluster, unknown to it.
-    refused: links of nodes that do not let this one in, or it them.
+    """Return all waits. `persist_problem` says why the journal cannot be written. `owned` has the
+    members seen on this node. `strangers` names the cluster arrays that md runs but this node has
+    no record of. `refused` has the links that either side has refused.
     """
     found = (*waiting(view), *_unknown(view, owned), *_adopted(view, owned))
     for link in refused:
@@ -315,7 +313,7 @@ def why(
 
 
 def _adopted(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
-    """Members of this cluster's arrays that another cluster owns now."""
+    """Yield a wait for each member that another cluster has adopted."""
     taken = {one.device: one.other_cluster for one in owned if one.other_cluster}
     for state in states_of(view) if taken else ():
         for member in (m for m in state.members if m.device in taken):
@@ -332,8 +330,8 @@ def _adopted(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
 
 
 def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
-    """Arrays that members say are of a cluster of this name, and that no commit known here is
-    about: this node has lost its memory, or all of them have, and the cluster is a new one."""
+    """Yield a wait for each unknown array whose members carry this cluster's name. Either this
+    node has lost its state directory, or all nodes have and the cluster was bootstrapped again."""
     known = {state.uuid for state in states_of(view)} | {gone.array for gone in view.cluster.gone}
     found: dict[ArrayId, list[Owned]] = {}
     for member in owned:
@@ -356,7 +354,6 @@ def _unknown(view: NodeView, owned: Sequence[Owned]) -> Iterator[Waiting]:
 
 
 def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
-    """One line an array."""
     return ArrayList(
         tuple(
             ArrayBrief(
@@ -379,13 +376,12 @@ def arrays(view: NodeView, scope: Scope = Scope.CLUSTER) -> ArrayList:
 
 
 def detail(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) -> ArrayDetail:
-    """All that is known of one array."""
     found = _detail(view, here, state, speeds, stamps_of(view))
     return found._replace(waiting=waiting(view, state.uuid))
 
 
 def details(view: NodeView, here: Here, speeds: Speeds) -> list[ArrayDetail]:
-    """Of all arrays, without their waits."""
+    """Return the details of all arrays, without their waits."""
     stamps = stamps_of(view)
     return [_detail(view, here, state, speeds, stamps) for state in states_of(view)]
 
@@ -460,7 +456,7 @@ def snapshot_info(view: NodeView, state: ArrayState) -> SnapshotInfo | None:
 
 
 def snapshot_detail(view: NodeView, here: Here, state: ArrayState) -> ArrayDetail:
-    """The snapshot of this array, as a read-only array of its own."""
+    """Describe the array's snapshot as a separate read-only array."""
     array, info = snapshot_array(state), snapshot_info(view, state)
     assert info is not None
     return detail(view, here, array, Speeds())._replace(
@@ -486,7 +482,6 @@ def _nbd_uri(state: ArrayState, local: ArrayStatus | None) -> str:
 
 
 def mdstat(view: NodeView, here: Here, speeds: Speeds) -> MdstatData:
-    """All arrays in the shape of /proc/mdstat."""
     return MdstatData(tuple(mdstat_array(view, here, s, speeds) for s in states_of(view)))
 
 
@@ -510,7 +505,7 @@ def mdstat_array(view: NodeView, here: Here, state: ArrayState, speeds: Speeds) 
 
 
 def started(view: NodeView, state: ArrayState, local: ArrayStatus | None = None) -> Started:
-    """What became of `create` or `assemble`."""
+    """Return the reply to a `create` or `assemble` request."""
     names, running = names_of(view), {life.node for life in state.running}
     absent = (voter for voter in view.cluster.voters if voter.node not in running)
     return Started(
@@ -526,7 +521,7 @@ def started(view: NodeView, state: ArrayState, local: ArrayStatus | None = None)
 
 
 def members(state: ArrayState, here: Here) -> tuple[MemberInfo, ...]:
-    """By role, then spares and faulty members by number, as mdadm lists them."""
+    """List the members in mdadm's order: by role, then spares and faulty members by number."""
 
     def place(member: Member) -> tuple[int, bool, int]:
         role = member.role if member.role >= 0 else state.raid_disks
@@ -556,13 +551,13 @@ def _member(member: Member, here: Here, snapshot: str) -> MemberInfo:
 
 
 def _device(state: ArrayState, here: Here) -> str:
-    """As this host's kernel calls it; as it would, where it has none."""
+    """Return the array's device name on this host, or the name that it would get if started."""
     local = here.statuses.get(state.uuid)
     return (local.device if local is not None else "") or kernel_names(state.name)[0]
 
 
 def _word(state: ArrayState, here: Here) -> ArrayWord:
-    """As md's array_state: active while copies may differ, by writes or by a resync to come."""
+    """Return md's array_state, which is "active" during writes and while a resync is needed."""
     if not state.active or not state.running:
         return ArrayWord.INACTIVE
     local = here.statuses.get(state.uuid)
@@ -582,7 +577,7 @@ def _bitmap(state: ArrayState) -> BitmapInfo | None:
 
 
 def sync_info(view: NodeView, state: ArrayState, speeds: Speeds) -> SyncInfo | None:
-    """The pass under way, or the one due; the writer knows its position best."""
+    """Return the running or pending sync. Its position is most accurate on the writer."""
     pass_, end = state.sync, end_sectors(state)
     if pass_ is None or pass_.background:
         due = needs_sync(state)
@@ -616,8 +611,8 @@ def _pass_info(view: NodeView, state: ArrayState, pass_: SyncPass, speeds: Speed
 
 
 def expected(view: NodeView, state: ArrayState, speeds: Speeds) -> SyncInfo | None:
-    """The pass to wait for: an array that is stopped, or still, has none. One that nobody runs just
-    now has: it goes on."""
+    """Return the sync that `--wait` waits for. A stopped, paused or read-only array has none.
+    A started array that no node runs at the moment keeps its sync, which will resume."""
     goes_on = state.active or state.sync_only or is_sync_due(state, view.cluster.level)
     return sync_info(view, state, speeds) if goes_on and not state.still else None
 
@@ -631,7 +626,7 @@ def _due_from(state: ArrayState, kind: SyncKind) -> int:
 
 
 def note_progress(view: NodeView, speeds: Speeds, now_ms: int) -> None:
-    """Feed the speeds with every pass that is under way; call it now and then."""
+    """Record the position of every running sync in `speeds`. Call this regularly."""
     complete = {array: done for array, done, _ in view.passes}
     for state in states_of(view):
         if state.sync is not None:

@@ -1,4 +1,4 @@
-"""Since when each thing waits: since it was first seen to, without a break."""
+"""The age of each wait, counted from when it was first seen without interruption."""
 
 from collections.abc import Iterable
 
@@ -7,20 +7,19 @@ from mdcluster.core.cures import cures_of
 
 
 def with_cures(wait: Waiting) -> Waiting:
-    """With the cures from which its text was made."""
+    """Copy the recommended commands that are embedded in `wait.ends` to `wait.cures`."""
     cures = cures_of(wait.ends)
     return wait._replace(ends=str(wait.ends), cures=cures) if cures else wait
 
 
 class Waits:
-    """Feed `dated` with all that waits whenever something happens, or is looked at."""
+    """Remembers when each wait began. Call `dated` with all current waits after every event."""
 
     def __init__(self) -> None:
         self._since_ms: dict[tuple[str, str, tuple[str, ...]], int] = {}
 
     def dated(self, waiting: Iterable[Waiting], now_ms: int) -> tuple[Waiting, ...]:
-        """The same with `since_ms`, where it is not known from elsewhere; what is not among them
-        any more has ended."""
+        """Fill in `since_ms` where it is 0. Waits that are not passed in count as ended."""
         found = tuple(map(with_cures, waiting))
         self._since_ms = {one.key: self._since_ms.get(one.key, now_ms) for one in found}
         return tuple(

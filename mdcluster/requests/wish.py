@@ -1,4 +1,4 @@
-"""A change that a request proposes, and the devices that were read for it."""
+"""The types for a requested change and for the device scans from which it is built."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,10 +12,10 @@ Looks = Mapping[str, Look]
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """One change to be proposed, and whether doubts are overruled.
+    """One change to propose. `force` overrides the writer's safety checks.
 
-    step: what it does of a request for several, to be told when it is done.
-    warning: the data that it loses, for the reply.
+    `step` is the part of a multi-step request to report once the change is done. `warning`
+    describes the data that the change loses.
     """
 
     change: Change
