@@ -1,4 +1,4 @@
-"""When the writer can decide on the activation of an exclusive array."""
+"""Conditions under which the activation of an exclusive array must wait."""
 
 from mdcluster.core.env import Env
 from mdcluster.core.membership import Membership
@@ -7,7 +7,7 @@ from mdcluster.core.rules.exclusive import is_activation
 
 
 def activation_wait(env: Env, membership: Membership, state: object, change: Change) -> str:
-    """Why it is too early to grant or refuse it; '' if it is not."""
+    """Return why an activation can be neither granted nor refused yet, or ''."""
     if not (is_activation(change, state) and isinstance(state, ArrayState) and change.node):
         return ""
     for life in state.running:
@@ -26,7 +26,10 @@ def activation_wait(env: Env, membership: Membership, state: object, change: Cha
 
 
 def _is_responsive(env: Env, membership: Membership, life: Life) -> bool:
-    """Stricter than suspicion: a failover that starts early should wait, and not be refused."""
+    """Return whether the node answered within two heartbeats.
+
+    This is stricter than the failure detector, so an early failover waits and is not refused.
+    """
     if life == env.me:
         return True
     connected = life.node in membership.up and membership.lives.get(life.node) == life

@@ -1,15 +1,16 @@
-"""The writer's side of holds: what the others were told to hold, and who has confirmed it.
+"""The writer's requests to suspend ranges, and the nodes' confirmations.
 
-Rules of this file:
+A sync relies on `confirmed` to mean that no other node writes in the window.
 
-* Each announcement is newer than all before it (their serials grow, also over several passes
-  of one writer), so a late or doubled message can undo nothing.
-* Confirmed is only what was said to the latest announcement, by a node that holds exactly that
-  and has no failed write held. What is not confirmed is asked again, with backoff.
-* Of the nodes whose md moves a hold at some risk (`Report.serial_holds`) one is told at a time,
-  the next when that one has answered or is fenced; so too to let go. The others are told at
-  once. Nobody waits for the answers to a release, but that a node that moves alone gets its turn.
-  Each turn has its own serial, so a duplicate of an earlier one neither starts nor ends a turn.
+* Serials increase with each request, also across the syncs of one writer. So a delayed or duplicate
+  request cannot undo a later one.
+* A confirmation counts only if it matches the serial and range of the node's latest request, and
+  the node has no failed write blocked there. Unconfirmed requests are resent with backoff.
+
+Some kernels can hang while they move a range (`Report.serial_holds`). Such nodes take turns, so one
+error cannot hang two of them. A turn ends when the node answers or is fenced. Each turn has its own
+serial, so a duplicate neither starts nor ends a turn. When a range is lifted, the writer awaits
+only these nodes' replies.
 """
 
 from collections.abc import Callable
@@ -23,9 +24,9 @@ from mdcluster.core.rules.geometry import hold_range
 
 
 class Announcer:
-    """Holds of one pass. Windows are in positions; what is sent, in array sectors.
+    """Sends one sync's suspend requests. It takes sync positions and sends array sectors.
 
-    moves_alone: whether this life is among those that are told one at a time.
+    `moves_alone` returns whether a node must wait for its turn to move its suspended range.
     """
 
     def __init__(
@@ -41,15 +42,15 @@ class Announcer:
         self.others = set(others)
         self.window = (0, 0)
         self.since_ms = env.now_ms
-        """When the present end of the window was first announced."""
+        """The time at which the window's current end was first announced."""
         self._number = env.now_ms
         self._message: Hold | None = None
-        self._due: dict[Life, Hold] = {}  # not answered yet, or not even told
-        self._unconfirmed: set[Life] = set()  # those of them that the pass waits for
+        self._due: dict[Life, Hold] = {}  # requests that are unsent or unanswered
+        self._unconfirmed: set[Life] = set()  # the nodes whose confirmation the sync waits for
         self._moves_alone = moves_alone
-        self._moving: Life | None = None  # told, alone
-        self._moved_ms = 0  # when the last of these confirmed
-        self._free: set[Life] = set()  # those that move alone and are known to hold nothing
+        self._moving: Life | None = None  # the node whose turn it is to move its range
+        self._moved_ms = 0  # when the latest turn ended
+        self._free: set[Life] = set()  # turn-taking nodes that are known to suspend nothing
         self._problems: dict[Life, str] = {}
         self._idle: dict[Life, bool] = {}
         self._resend_ms = 0
@@ -57,54 +58,54 @@ class Announcer:
 
     @property
     def confirmed(self) -> bool:
-        """All that were told the latest have confirmed it (or are gone)."""
+        """Whether every node has confirmed the latest request, or has left."""
         return not self._unconfirmed
 
     @property
     def others_idle(self) -> bool:
-        """Whether each other node has last reported that it is not writing."""
+        """Whether every other node reported in its latest reply that it is not writing."""
         return all(self._idle.get(life) for life in self.others)
 
     @property
     def settled(self) -> bool:
-        """Whether nobody is to be told anything any more."""
+        """Whether no request remains to be sent or answered."""
         return not self._due
 
     @property
     def overdue(self) -> bool:
-        """Each that moves alone has the whole time; or many of them would never be done."""
+        """Whether a confirmation is late. The deadline restarts with each node's turn."""
         waited_ms = self._env.now_ms - max(self.since_ms, self._moved_ms)
         return bool(self._unconfirmed) and waited_ms >= self._env.timing.hold_deadline_ms
 
     def take_over(self, former: "Announcer") -> None:
-        """Continue after an abandoned pass: the node whose turn it was may still be moving."""
+        """Continue from an abandoned sync, whose current turn may not have ended yet."""
         self._moving, self._number = former._moving, max(self._number, former._number)
 
     def announce(self, lo: int, hi: int) -> None:
-        """All others hold [lo, hi), and only that; all below lo is complete."""
+        """Ask the other nodes to suspend exactly [lo, hi). The sync is complete below `lo`."""
         if hi != self.window[1]:
             self.since_ms = self._env.now_ms
         self._tell((lo, hi), lo, self.others)
 
     def announce_whole(self, end: int) -> None:
-        """Every node, this one as well, holds the whole array; all is complete."""
+        """Ask all nodes, including the writer, to suspend the whole array at the sync's end."""
         self.since_ms = self._env.now_ms
         self._tell((0, end), end, {*self.others, self._env.me})
 
     def release(self, complete: int) -> None:
-        """All others hold nothing. Nobody waits for the answers."""
+        """Lift the other nodes' suspended range. The sync does not wait for their replies."""
         if self.window[0] < self.window[1]:
             self._tell((complete, complete), complete, self.others)
         self._expect_nothing()
 
     def release_whole(self, complete: int) -> None:
-        """As `release`, this node as well (if it runs it), and whatever was announced before."""
+        """Lift any suspended range on all nodes that run the array, including the writer."""
         own = {self._env.me} & set(self._state.running)
         self._tell((complete, complete), complete, self.others | own)
         self._expect_nothing()
 
     def release_own(self, complete: int) -> None:
-        """What this node held for the writer before it."""
+        """Lift the range that this node suspended for the previous writer."""
         self._tell((complete, complete), complete, {self._env.me})
         self._expect_nothing()
 
@@ -135,7 +136,7 @@ class Announcer:
         return replace(hold, serial=self._next_serial()) if self._moves_alone(life) else hold
 
     def _send(self) -> None:
-        """To all that have not answered; of those that move alone, to the one whose turn it is."""
+        """Send the unanswered requests, except to nodes that are waiting for their turn."""
         for life, hold in sorted(self._due.items()):
             if not self._moves_alone(life) or self._has_turn(life):
                 self._env.send(life.node, hold)
@@ -148,13 +149,13 @@ class Announcer:
         return self._moving == life
 
     def _next_turn(self, after: Life) -> None:
-        """This one has answered, or is gone: the next one in order is told."""
+        """End the turn of `after`, and send the request to the next node in order."""
         if self._moving != after:
             return
         waiting = sorted(life for life in self._due if self._moves_alone(life))
         later = [life for life in waiting if life > after]
         self._moving = next(iter(later or waiting), None)
-        # A new round over nodes that could not confirm waits for the timer.
+        # After a full cycle, a node that reported an error is retried only by the timer.
         if self._moving is not None and (later or self._moving not in self._problems):
             self._env.send(self._moving.node, self._due[self._moving])
             self._resend_ms = self._env.timing.retry_min_ms
@@ -165,7 +166,7 @@ class Announcer:
         self._send()
 
     def on_ack(self, sender: Life, msg: HoldAck) -> bool:
-        """Whether this was the last confirmation that was missing."""
+        """Record a reply, and return whether it was the last missing confirmation."""
         told = self._due.get(sender)
         if told is None:
             return False
@@ -175,7 +176,7 @@ class Announcer:
             return False
         self._idle[sender] = msg.idle
         if msg.problem:
-            self._problems[sender] = msg.problem  # the timer asks again
+            self._problems[sender] = msg.problem  # the timer resends the request
             self._due[sender] = self._for_new_turn(sender, told)
             self._next_turn(sender)
             return False
@@ -184,7 +185,7 @@ class Announcer:
         return self._done_with(sender)
 
     def gone(self, life: Life) -> bool:
-        """Nobody waits for it any more; whether it was the last one missing."""
+        """Stop waiting for the incarnation. Return whether it was the last unconfirmed node."""
         self.others.discard(life)
         return life in self._due and self._done_with(life)
 
@@ -201,7 +202,7 @@ class Announcer:
         return waited and not self._unconfirmed
 
     def joined(self, life: Life) -> None:
-        """It has to confirm what is announced now, if anything, like all others."""
+        """Add an incarnation, which must confirm the current window like all other nodes."""
         if life == self._env.me or life in self.others:
             return
         self.others.add(life)
@@ -209,7 +210,7 @@ class Announcer:
             self._tell_too(life, self._message)
 
     def _tell_too(self, life: Life, message: Hold) -> None:
-        """One that was not told the latest, or knows nothing of it any more, has to confirm it."""
+        """Send the latest request to a new or restarted node, and await its confirmation."""
         self._unconfirmed.add(life)
         self._due[life] = message = self._for_new_turn(life, message)
         self._resend_ms = self._env.timing.retry_min_ms
@@ -218,7 +219,7 @@ class Announcer:
         self._env.after(self.key, self._resend_ms)
 
     def restarted(self, life: Life, complete: int) -> None:
-        """Its daemon has started again, and holds everything until it hears what to hold."""
+        """Send the current range to a restarted daemon, which suspends all writes until then."""
         if life not in self.others:
             return
         self.since_ms = self._env.now_ms
@@ -229,7 +230,7 @@ class Announcer:
             self._tell_too(life, self._message)
 
     def missing(self) -> str:
-        """Who has not confirmed, and what it said: for people."""
+        """Describe the unconfirmed nodes and their errors, for messages to the user."""
         return ", ".join(
             f"{self._env.name_of(life.node)} ({self._problems.get(life, 'no answer')})"
             for life in sorted(self._unconfirmed)
@@ -237,5 +238,5 @@ class Announcer:
 
     @property
     def awaited(self) -> tuple[str, ...]:
-        """Names of the nodes that have not confirmed."""
+        """The names of the nodes that have not confirmed the latest request."""
         return tuple(self._env.name_of(life.node) for life in sorted(self._unconfirmed))

@@ -1,14 +1,10 @@
-"""Who has applied which commit, as the writer knows it, and who is late with it.
+"""The writer's record of which nodes have applied each commit, and their deadlines.
 
-Rules of this file:
-
-* a life is late that has not applied the oldest open commit within its deadline, counted from when
-  another one had: what nobody can apply is nobody's fault (docs/adr/0014); who does not run the
-  array proves nothing, for it has nothing to do;
-* who says that it is at it has longer: a disk that dies may keep md waiting for minutes, and that
-  of all nodes at the same time (docs/adr/0015);
-* a daemon that has started again has its deadline anew;
-* a late node that still answers is fenced only if writes or a repair wait for it.
+* The deadline for a commit starts when the first node that runs the array has applied it. So no
+  node is fenced for a commit that no node can apply (docs/adr/0014).
+* A progress report restarts a node's deadline, because a dying disk can block md for minutes on all
+  nodes at once (docs/adr/0015). A daemon restart also restarts the deadline.
+* A late node that still answers is fenced only if it delays writes, a sync or further commits.
 """
 
 from collections.abc import Container, Iterable
@@ -22,11 +18,11 @@ from mdcluster.core.rules.geometry import needs_sync
 from mdcluster.core.waits import Cause, Wait
 
 AT_IT_MAX_MS = 600_000
-"""How long a life may be at one commit: its driver says before that that it cannot do it."""
+"""Longest time for which progress reports extend a deadline. Drivers give up before this."""
 
 
 class AppliedBy:
-    """What the nodes have said of the commits of this term."""
+    """Tracks each node's progress in applying the commits of this term."""
 
     def __init__(self, env: Env, membership: Membership) -> None:
         self._env = env
@@ -37,7 +33,7 @@ class AppliedBy:
         self._restarted_ms = {}
 
     def told(self, track: Track, sender: Life, msg: ApplyAck) -> None:
-        """A life says how far it is."""
+        """Record the progress or the error that an `ApplyAck` reports."""
         if msg.stamp > track.applied_by.get(sender, ZERO):
             track.applied_by[sender] = msg.stamp
             runners = _runners(track)
@@ -52,18 +48,19 @@ class AppliedBy:
         elif msg.under_way == ZERO:
             track.problems.pop(sender, None)
         elif sender not in track.problems and not self._membership.is_condemned(sender):
-            track.at_it_ms[sender] = self._env.now_ms  # else it tries again what it could not do
+            # Retries of a failed attempt do not count as progress.
+            track.at_it_ms[sender] = self._env.now_ms
             track.under_way[sender] = msg.under_way
 
     def restarted(self, life: Life, tracks: Iterable[Track]) -> None:
-        """Its daemon is another one: what the former one had applied is not known to it."""
+        """Forget the progress of a daemon that has restarted, and restart its deadline."""
         self._restarted_ms[life] = self._env.now_ms
         for track in tracks:
             track.applied_by.pop(life, None)
             track.problems.pop(life, None)
 
     def missing(self, track: Track, commit: Commit) -> list[Life]:
-        """The listed lives that have neither applied this commit nor been fenced."""
+        """Return the incarnations that must still apply this commit and are not fenced."""
         return sorted(
             life
             for life in commit.must
@@ -72,7 +69,7 @@ class AppliedBy:
         )
 
     def missed_stop(self, track: Track, life: Life) -> bool:
-        """Whether a commit has stopped the array on this life, and the life has not applied it."""
+        """Return whether the incarnation has yet to apply a change that stops the array on it."""
         pending = track.entry if track.stage is Stage.REPLICATING else None
         if pending and _lists(track.before, life) and not _lists(pending.state, life):
             return True
@@ -80,7 +77,7 @@ class AppliedBy:
         return any(life in self.missing(track, commit) for commit in stops)
 
     def others(self, track: Track, node: NodeId, harmless: Container[Life] = ()) -> Others:
-        """How far all but this node are with what is open. harmless: they can complete no write."""
+        """Summarise the progress of all nodes except `node` and the `harmless` incarnations."""
         behind = {life for commit in track.open for life in self.missing(track, commit)}
         others = [life for life in behind if life.node != node and life not in harmless]
         newest = track.committed.stamp if track.committed else ZERO
@@ -89,7 +86,7 @@ class AppliedBy:
         return Others.AT_IT if others else Others.DONE
 
     def is_late(self, track: Track, life: Life) -> bool:
-        """Whether it has not applied the oldest open commit within its deadline."""
+        """Return whether the incarnation has missed its deadline for the oldest open commit."""
         if not track.open or life not in self.missing(track, track.open[0]):
             return False
         first_ms = track.open[0].applied_ms
@@ -100,15 +97,15 @@ class AppliedBy:
         return now_ms - max(since_ms, heard_ms) > self._env.timing.apply_deadline_ms
 
     def must_go(self, track: Track, life: Life) -> bool:
-        """Whether it is late, and the safety of data waits for it or it will never answer."""
+        """Return whether the incarnation is late, and is dead or delays a critical commit."""
         if not self.is_late(track, life):
             return False
         return _is_critical(track) or self._membership.died_unlisted(life)
 
     def why_late(self, track: Track) -> str:
-        """For whoever asked for a change that nodes are late with; '' while none is."""
+        """Return a message for the proposer about late or failing nodes, or ''."""
         missing = self.missing(track, track.open[0]) if track.open else []
-        if missing and track.open[0].applied_ms is None:  # no deadline runs, so nobody is fenced
+        if missing and track.open[0].applied_ms is None:  # no deadline runs, so no node is fenced
             failing = [self._waits_for(track, x, "").text for x in missing if x in track.problems]
             return f"{'; '.join(failing)}; see --why on {self._env.name}" if failing else ""
         late = [life for life in missing if self.is_late(track, life)]
@@ -120,7 +117,7 @@ class AppliedBy:
         return f"{told}; {ends}"
 
     def waits(self, track: Track, commit: Commit) -> list[Wait]:
-        """For people: one for each life that has not applied this commit."""
+        """Return a `--why` record for each incarnation that has not applied this commit."""
         waits = []
         for life in self.missing(track, commit):
             has_deadline = commit.applied_ms is not None and _is_critical(track)
@@ -142,10 +139,10 @@ class AppliedBy:
 
 
 def blocks_writes(before: ArrayState | ClusterState | None, commit: Commit) -> bool:
-    """Whether a node may suspend writes until this commit is released."""
+    """Return whether a node may suspend writes until all nodes have applied this commit."""
     after = commit.entry.state
     if commit.ask is None or not (isinstance(before, ArrayState) and isinstance(after, ArrayState)):
-        return True  # a new array, or a new term: what is suspended is not known
+        return True  # without an earlier state from this term, assume that writes are suspended
     return (
         not {m.device for m in before.writable} <= {m.device for m in after.writable}
         or not set(after.running) <= set(before.running)
@@ -155,7 +152,7 @@ def blocks_writes(before: ArrayState | ClusterState | None, commit: Commit) -> b
 
 
 def _is_critical(track: Track) -> bool:
-    """Whether the open commits hold up writes or a repair, or leave no room to fail a member."""
+    """Return whether the open commits delay writes or a sync, or have reached `OPEN_MAX`."""
     state = track.committed.state if track.committed else None
     repair = isinstance(state, ArrayState) and not state.still and needs_sync(state) is not None
     return track.blocks_writes or repair or len(track.open) >= OPEN_MAX
@@ -166,6 +163,5 @@ def _lists(state: ArrayState | ClusterState | None, life: Life) -> bool:
 
 
 def _runners(track: Track) -> tuple[Life, ...]:
-    """The lives that run the array by its newest commit."""
     newest = track.committed.state if track.committed else None
     return newest.running if isinstance(newest, ArrayState) else ()

@@ -1,12 +1,12 @@
-"""When the progress of a pass is committed."""
+"""The schedule for committing the progress of a sync."""
 
 from mdcluster.core.env import Env
 
 IDLE_CHECKPOINT_INTERVALS = 5
-"""Between checkpoints while windows are large or far apart, so that not each pays for a commit."""
+"""Multiplier of `checkpoint_ms` for large or infrequent windows, to avoid a commit per window."""
 
 CHECKPOINT_PATIENCE = 10
-"""For how many intervals a checkpoint may be on its way before another one is proposed."""
+"""Multiplier of `checkpoint_ms` while the previous checkpoint is still uncommitted."""
 
 
 class CheckpointSchedule:

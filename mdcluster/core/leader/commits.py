@@ -1,26 +1,27 @@
-"""The writer's side of commits: one pipeline per entry, all entries in parallel.
+"""The writer's commit pipelines: one per entry, all running in parallel.
 
-Rules of this file:
+A proposal passes these steps: queue -> optional prepare round (`rounds.py`) -> replication, until a
+quorum has stored it (committed) -> superblock writes -> `ApplyEntry` -> `Release` -> reply.
 
-* queue -> [round, see rounds.py] -> replicate until a quorum has it on stable storage
-  (committed) -> ring and superblocks through the gate -> ApplyEntry to every node, until
-  every listed one has applied or is fenced -> Release -> done to the proposer;
-* only an entry of this writer's own term counts as committed: the winner commits the newest
-  of each again before it is ready;
-* a proposal is committed once however often it is retried: entries remember the last
-  RECENT_MAX of them; one that was refused stays refused, for a retry may cross the refusal;
-* an adopted array's stamps are above its events: a writer whose term does not give that lets
-  a higher one be elected, and the proposer asks again;
-* a released array is never released to be used again: it is over when it is forgotten, by a
-  commit of the cluster entry, and only then is its release done;
-* a change of the voter set is committed by a quorum of the old set or of the new one, and waits
-  until the entry itself has been committed in this term;
-* superblocks are a projection: what fails there fails the member, not the commit. They wait only
-  for a former writer (former_writers.py), or for a better one (write_paths.py);
-* everything sent is sent again with backoff until it is answered; nothing waits for
-  spectators, or for a node that is not listed;
-* a life whose daemon started again has to apply the newest of what it runs once more, as if
-  that had just been committed: what the former process had applied is not known to this one.
+Safety:
+
+* A committed change is never undone. A new writer takes the newest version of each entry from a
+  quorum of votes, which overlaps the quorum that stored the change. As in Raft, only entries of the
+  current term count as committed, so the writer commits each again before it accepts proposals.
+* A voter change keeps that overlap. It moves one vote, so a quorum of either the old or the new set
+  may commit it. It starts only after the cluster entry has been committed in this term.
+* No node reads an outdated member. Blocked writes wait for `Release`, which is sent only when every
+  incarnation that runs the array has applied the commit or is fenced. A restarted daemon has to
+  apply the newest commit again. Spectators and nodes that do not run the array delay nothing.
+* A proposal takes effect once. Each entry lists the IDs of its last `RECENT_MAX` proposals. The
+  writer also remembers its refusals, because a retry may cross the refusal on the network.
+* Event counts never decrease. If an adopted array's count is too high for this term, the writer
+  steps down, and the proposer retries in a higher term.
+
+A failed superblock write fails the member, not the commit (but see `former_writers.py` and
+`write_paths.py`). Messages are resent with backoff until they are answered. An array that is being
+converted to plain md gets no `Release` message, and the command returns only when the cluster entry
+has a tombstone for the array.
 """
 
 from bisect import bisect_right
@@ -83,16 +84,16 @@ from mdcluster.core.writer import Writer
 
 HERITAGE_MAX = 8
 REFUSED_MAX = 256
-"""Refused proposals that are remembered, for retries that crossed the refusal."""
+"""Number of refused proposals that the writer remembers, so that retries get the same answer."""
 ANSWER_MS = 5
-"""Time allowed for each outstanding answer before anything is sent again."""
+"""Time allowed per outstanding reply before messages are resent."""
 PROJECT_TIMER = "project"
 PROJECT_AGAIN_MAX_MS = 8_000
-"""Longest wait before superblocks that could not be written are written again."""
+"""Longest backoff before a failed superblock write is retried."""
 
 
 class Commits:
-    """All pipelines of a writer; empty on every other node."""
+    """The commit pipelines of all entries. They exist only while this node is the writer."""
 
     def __init__(
         self,
@@ -121,18 +122,19 @@ class Commits:
             in_reach=writer.in_reach,
         )
         self._recommits: set[str] = set()
-        self._refused: dict[str, str] = {}  # by proposal, why; the newest last
+        self._refused: dict[str, str] = {}  # proposal ID -> reason, oldest first
         self._caught_up_ms: dict[NodeId, int] = {}
-        self._digest: int | None = None  # of the committed and released stamps
-        self._released: dict[str, Stamp] = {}  # as of that digest
-        self._confirmed: dict[NodeId, dict[str, Stamp]] = {}  # as of a node's last matching one
+        self._digest: int | None = None  # cache for `expected_digest`
+        self._released: dict[str, Stamp] = {}  # the unblocked versions that `_digest` covers
+        # For each node, the value of `_released` when the node's digest last matched.
+        self._confirmed: dict[NodeId, dict[str, Stamp]] = {}
         self._serial = 0
-        self._patrolled = ""  # the array that had its turn last
+        self._patrolled = ""  # the array that the periodic refresh visited last
 
-    # --- a term begins and ends -----------------------------------------------------------
+    # --- start and end of a term ----------------------------------------------------------
 
     def begin_term(self, newest: Iterable[Entry]) -> None:
-        """Commit the newest of every entry again, in this term."""
+        """Commit the newest version of every entry again, under this writer's term."""
         self.end_term()
         entries = list(newest)
         self._recommits = {e.key for e in entries}
@@ -153,7 +155,7 @@ class Commits:
     # --- proposals ------------------------------------------------------------------------
 
     def own(self, change: Change) -> None:
-        """A proposal of the writer itself; not twice while the same one is under way."""
+        """Propose a change on the writer's own behalf, unless an equal change is pending."""
         track = self.tracks.get(key_of(change))
         if track is None or self.under_way(track, change):
             return
@@ -163,7 +165,7 @@ class Commits:
 
     @staticmethod
     def _asks(track: Track) -> list[Ask]:
-        """All that is not over. A mark is, once it is committed: there is always a newer one."""
+        """Return the unanswered proposals. A committed `MarkMembers` counts as finished."""
         applied = (c.ask for c in track.open if not c.is_mark)
         asks = [*track.queue, track.ask, *applied, *track.leaving]
         return [a for a in asks if a is not None]
@@ -179,9 +181,9 @@ class Commits:
         return any(isinstance(a.change, kind) for a in self._asks(track))
 
     def propose(self, ask: Ask) -> None:
-        """Take a proposal; the answer goes to its origin, now or when it is done."""
+        """Queue a proposal, or answer at once if its outcome is already known."""
         if not self._election.ready:
-            return  # the proposer asks again
+            return  # the proposer will retry
         key = key_of(ask.change)
         track = self.tracks.get(key)
         if self._was_done_before(ask, track):
@@ -193,7 +195,7 @@ class Commits:
             self.answer(ask, "refused", self._refused[ask.proposal])
             return
         if term := self.evaluation.term_needed(ask.change):
-            # The next writer, of a term above that, can adopt it.
+            # Only a writer of a higher term can give the array commit versions above its events.
             self._election.raise_term(
                 term, f"adopting an array whose event count needs a term above {term}"
             )
@@ -206,7 +208,7 @@ class Commits:
         self.next(track)
 
     def no_room(self, track: Track | None) -> str:
-        """Why no more can wait for this entry, or be a new one ('' if it can)."""
+        """Return a refusal if the queue is full or a new array would exceed the limit, else ''."""
         if track is None and len(self.tracks) > ARRAYS_MAX:
             return Reason(Code.LIMIT, f"a cluster can have at most {ARRAYS_MAX} arrays")
         if track is not None and len(track.queue) >= QUEUE_MAX:
@@ -214,9 +216,9 @@ class Commits:
         return ""
 
     def _was_done_before(self, ask: Ask, track: Track | None) -> bool:
-        """A change of an array that was released since, or the release: the proposer did not hear.
+        """Return whether this is a retry of a proposal that succeeded before its array's removal.
 
-        The array may have come back: the proposals of before stand where it was forgotten.
+        `_heritage` keeps such IDs in the cluster entry, so they survive a new adoption as well.
         """
         if key_of(ask.change) == CLUSTER_KEY:
             return False
@@ -227,7 +229,7 @@ class Commits:
         return ask.proposal in recent
 
     def _is_retry(self, track: Track, ask: Ask) -> bool:
-        """A proposal that is known: it is answered in its time, to whoever asked last."""
+        """Return whether the proposal is known. If so, the reply goes to the latest sender."""
         for known in self._asks(track):
             if known.proposal == ask.proposal:
                 known.origin = ask.origin
@@ -244,8 +246,7 @@ class Commits:
         return True
 
     def _why_slow(self, track: Track) -> str:
-        """For whoever asked: what keeps a change from being stored, or written to the members; ''
-        while nothing does for long."""
+        """Return the reason for a long delay in replication or superblock writes, or ''."""
         storing = track.stage in (Stage.REPLICATING, Stage.PROJECTING)
         if not storing or track.wait_ms < self._env.timing.retry_max_ms:
             return ""
@@ -267,7 +268,7 @@ class Commits:
             self._env.notify("refused", change=type(ask.change).__name__, why=text)
 
     def next(self, track: Track) -> None:
-        """Begin with the next proposal of this entry, if nothing is under way."""
+        """Start the entry's next proposal or due superblock rewrite, if the pipeline is idle."""
         while track.stage is Stage.IDLE and self._election.ready:
             if track.reproject and track.committed is not None and not _commits_next(track):
                 self._project(track, track.committed)
@@ -277,7 +278,7 @@ class Commits:
             ask = track.queue.popleft()
             track.ask = ask
             if why := self.evaluation.unsettled(track, ask.change) or self._writer.make_way(ask):
-                self._settle(track, "waiting", why)  # the proposer asks again
+                self._settle(track, "waiting", why)  # the proposer will retry
                 continue
             probed = Policy.PROBE_FIRST in policy_of(ask.change)
             refusal = "" if probed else self.evaluation.refusal(track, ask)
@@ -295,17 +296,17 @@ class Commits:
         return why or self._writer.former_writers.wait_before(change)
 
     def _settle(self, track: Track, state: str, text: str) -> None:
-        """End the present proposal without a commit."""
+        """Answer the current proposal without committing anything."""
         ask, track.ask = track.ask, None
         if ask is not None:
             self.answer(ask, state, text)
         if track.committed is None and not track.queue and track.entry is None:
-            self.tracks.pop(track.key, None)  # an array that never came to be
+            self.tracks.pop(track.key, None)  # the array was never created
 
     def round_done(
         self, track: Track, runners: tuple[Life, ...], first: Iterable[ArrayChange] = ()
     ) -> bool:
-        """The round that the present proposal needed has succeeded. False: refused after all."""
+        """Commit the proposal whose round has succeeded. Return False if it is now refused."""
         track.stage = Stage.IDLE
         made = self._commit_ask(track, runners, first)
         self.next(track)
@@ -334,7 +335,7 @@ class Commits:
             else:
                 self._settle(track, "done", "")
             return True
-        ask.force = ask.force and result is not before  # nothing is overruled by it
+        ask.force = ask.force and result is not before  # a no-op overrides no check
         recent = track.committed.recent if track.committed else ()
         if Policy.UNTRACKED not in policy_of(ask.change):
             recent = (*recent, *self._heritage(ask.change), ask.proposal)[-RECENT_MAX:]
@@ -352,14 +353,14 @@ class Commits:
         return settle_old_copies(state, self._ledger.projected_at(state.uuid))
 
     def _heritage(self, change: Change) -> tuple[str, ...]:
-        """What a forgotten array leaves behind: who was told that it is done may ask again."""
+        """Return the proposal IDs to keep when an array is forgotten, because retries may come."""
         track = self.tracks.get(change.array) if isinstance(change, ForgetArray) else None
         if track is None or track.committed is None:
             return ()
         asked = [a.proposal for a in self._asks(track) if not _comes_too_late(a, track)]
         return tuple(dict.fromkeys((*track.committed.recent, *asked)))[-HERITAGE_MAX:]
 
-    # --- replicate ------------------------------------------------------------------------
+    # --- replication ----------------------------------------------------------------------
 
     def _replicate(
         self,
@@ -371,13 +372,13 @@ class Commits:
         track.stage = Stage.REPLICATING
         track.entry, track.before, track.ask, track.acks = entry, before, ask, set()
         self._ledger.store(entry)
-        # The own acknowledgement counts once durable: it comes back through the lane.
+        # The runtime delivers this message after the journal write, so only a durable copy counts.
         self._env.send(self._env.me.node, ReplicateAck(self._ledger.term, entry.key, entry.stamp))
         self._send_replicate(track)
         self._backoff(track, restart=True)
 
     def deciders(self, track: Track) -> ClusterState:
-        """Whose quorum commits this entry: for a change of the voters, the old set's."""
+        """Return the voter set from before the change that is being replicated."""
         if track.key == CLUSTER_KEY and isinstance(track.before, ClusterState):
             return track.before
         return self._ledger.cluster
@@ -390,13 +391,13 @@ class Commits:
                 self._env.send(node, Replicate(self._ledger.term, entry))
 
     def _voters(self) -> set[NodeId]:
-        """Every node with a vote, in the old or the new set."""
+        """Return the nodes that vote in the old or the new voter set."""
         track = self.tracks.get(CLUSTER_KEY)
         sets = [self._ledger.cluster]
         if track and isinstance(track.before, ClusterState):
             sets.append(track.before)
         nodes = {v.node for s in sets for v in s.voters if v.node is not None}
-        if not all(s.uuid for s in sets):  # the birth: known by their lines only
+        if not all(s.uuid for s in sets):  # at bootstrap, voters are known only by name
             nodes |= self._membership.up
         return nodes
 
@@ -414,10 +415,10 @@ class Commits:
         self._try_commit(track, track.entry)
 
     def _try_commit(self, track: Track, entry: Entry) -> None:
-        """Once a quorum has stored it: by an answer, or because those who have not vote no more.
+        """Commit the entry if a quorum of the old or the new voters has stored it.
 
-        The writer's lease already depends on the new voters. If only the old ones could commit,
-        losing one of them could block the cluster entry for as long as this writer lasts.
+        The writer's lease already depends on the new voters. If only the old set could commit,
+        the loss of an old voter could block the cluster entry for the rest of the term.
         """
         sets = self.deciders(track), self._ledger.cluster
         if any(is_quorum(voters, track.acks, self._env.names) for voters in sets):
@@ -434,7 +435,7 @@ class Commits:
         removed = None if ask is None else _removed(before, entry.state)
         commit = Commit(entry, frozenset(must), ask, removed)
         if len(track.open) > 1 and all(c.is_mark for c in (*track.open[-2:], commit)):
-            track.open.pop()  # of a node that is silent for long: the one before tells how long
+            track.open.pop()  # bounds the list during a silence; older commits keep the deadline
         track.open.append(commit)
         track.blocks_writes |= blocks_writes(before, commit)
         if isinstance(before, ArrayState):
@@ -451,10 +452,10 @@ class Commits:
                 self._forget(gone)
         self._project(track, entry)
 
-    # --- forget ---------------------------------------------------------------------------
+    # --- forgetting an array --------------------------------------------------------------
 
     def _forget(self, gone: Gone) -> None:
-        """The array is over: whoever asked for that is told."""
+        """Drop the pipeline of a forgotten array, and answer its remaining proposals."""
         track = self.tracks.get(gone.array)
         newest = track.entry or track.committed if track else None
         if track is None or newest is None or newest.stamp > gone.stamp:
@@ -474,10 +475,10 @@ class Commits:
                 ),
             )
 
-    # --- project --------------------------------------------------------------------------
+    # --- superblock writes ----------------------------------------------------------------
 
     def _project(self, track: Track, entry: Entry) -> None:
-        """Ring record, then superblocks, through the gate; a cluster entry has none."""
+        """Write a commit to the members' rings and superblocks. The cluster entry skips this."""
         if not isinstance(entry.state, ArrayState):
             self._distribute(track)
             return
@@ -499,12 +500,12 @@ class Commits:
         self._env.emit(WriteSuperblocks(track.entry, projected, bool(late)))
 
     def _takes_old_copies(self, track: Track) -> bool:
-        """Below feature level 5 a forced start is not stored, and covers only its own commit."""
+        """Return whether this commit is a forced start below level 5, which stores no record."""
         ask = track.open[-1].ask if track.open else None
         return ask is not None and bool(ask.old_copies) and self._ledger.cluster.level < 5
 
     def gate_opened(self) -> None:
-        """Whatever waited for the gate goes on."""
+        """Resume the superblock writes that were waiting for the write gate."""
         for track in list(self.tracks.values()):
             if track.stage is Stage.PROJECTING:
                 self._write_superblocks(track)
@@ -515,19 +516,19 @@ class Commits:
             return
         entry = track.entry
         if track.stage is not Stage.PROJECTING or entry is None or ev.stamp != entry.stamp:
-            return  # of an earlier term
+            return  # the event belongs to an earlier term
         track.writing, track.refused = False, ev.refused
         if not isinstance(entry.state, ArrayState):
             return
         if not ev.written and not ev.failed and entry.state.writable:
-            return  # refused by the gate: tried again when the lease lives
+            return  # the write gate was closed; the write is retried once the lease is valid
         track.unwritten = ev.failed
         if why := self._why_not_distribute(track, entry.state, ev):
             track.refused = why
             return
         due = self.outages.due(entry.state, ev.failed, self._env.now_ms)
         if self.outages.is_timing(entry.state.uuid, self._env.now_ms):
-            track.again_ms = 0  # with a long pause, two short outages would count as one
+            track.again_ms = 0  # a long backoff could make two short outages look like one
         if ev.failed:
             self._again_soon(track)
         else:
@@ -538,7 +539,7 @@ class Commits:
         self._distribute(track)
 
     def _why_not_distribute(self, track: Track, state: ArrayState, ev: SuperblocksWritten) -> str:
-        """Why the superblocks have to be written again before any node applies the commit."""
+        """Return why the superblock writes must be retried before nodes get the commit, or ''."""
         former = self._writer.former_writers
         if busy := [why for _, why in ev.failed if reason_of(why).code == Code.BUSY]:
             return former.wait_for(former.unfinished) or busy[0]
@@ -550,7 +551,7 @@ class Commits:
         return ""
 
     def _again_soon(self, track: Track) -> None:
-        """The member may have to stay (the last good one): project again, with backoff."""
+        """Retry the superblock writes with backoff, since a last good member is never failed."""
         least_ms = self._env.timing.retry_max_ms
         track.again_ms = min(max(2 * track.again_ms, least_ms), PROJECT_AGAIN_MAX_MS)
         self._env.after((PROJECT_TIMER, track.key), track.again_ms)
@@ -561,12 +562,12 @@ class Commits:
             track.reproject = True
             self.next(track)
 
-    # --- apply and release ----------------------------------------------------------------
+    # --- applying commits and unblocking writes -------------------------------------------
 
     def _distribute(self, track: Track) -> None:
-        """The entry is committed and projected as far as can be: everybody applies it."""
+        """Send the newest commit to all nodes, once its superblock writes have been attempted."""
         track.stage, track.entry = Stage.IDLE, None
-        track.problems.clear()  # they were those of an earlier one
+        track.problems.clear()  # the reported errors concerned an earlier commit
         for node in sorted(self._membership.up | {self._env.me.node}):
             self._send_apply(track, node)
         self._backoff(track, restart=True)
@@ -579,7 +580,7 @@ class Commits:
         life = self._env.me if node == self._env.me.node else self._membership.lives.get(node)
         if life is not None and life not in self._membership.fenced:
             if node in self._membership.suspects:
-                return  # it catches up if it answers; if not, it is known to have missed this
+                return  # sending nothing proves that a suspect node has missed this commit
             track.sent[life] = entry.stamp
         projected = self._ledger.projected.get(track.key, ZERO)
         others = self.applied.others(track, node, self._harmless(track))
@@ -597,7 +598,7 @@ class Commits:
         self._try_release(track)
 
     def _try_release(self, track: Track) -> None:
-        """Release in order, as far as every listed node has applied."""
+        """Finish the open commits that all nodes have applied. After the last, unblock writes."""
         while track.open and not self.applied.missing(track, track.open[0]):
             if track.committed is None or self._is_projecting(track, track.open[0]):
                 return
@@ -615,13 +616,13 @@ class Commits:
                 track.blocks_writes = False
                 for node in sorted(self._membership.up | {self._env.me.node}):
                     self._send_release(track, node)
-                if track.stage is Stage.IDLE:  # else the next entry needs the timer
+                if track.stage is Stage.IDLE:  # otherwise the next commit is using the timer
                     self._env.timers.cancel(("commit", track.key))
         self.unblock_early(track)
         self.next(track)
 
     def unblock_early(self, track: Track) -> None:
-        """Blocked writes need not wait for nodes that can complete none (deferred_fences.py)."""
+        """Unblock writes if no lagging node can complete a write (see `deferred_fences.py`)."""
         entry, harmless = track.committed, self._harmless(track)
         if entry is None or not (harmless and track.is_told):
             return
@@ -644,18 +645,18 @@ class Commits:
         self._env.send(node, Release(self._ledger.term, track.key, track.released))
 
     def on_still(self, array: ArrayId) -> None:
-        """A window of this array has been copied: whoever waited for that goes on."""
+        """Finish the commits that were waiting for the array's sync to stop copying."""
         track = self.tracks.get(array)
         if track is not None and track.open:
             self._try_release(track)
 
     def on_fenced(self) -> None:
-        """Some life has ended for certain: whoever waited for it goes on."""
+        """Finish the commits that were waiting for an incarnation that is now fenced."""
         for track in list(self.tracks.values()):
             self._try_release(track)
 
     def excuse(self, track: Track, record: LeaveRecord) -> None:
-        """The life runs the array no more, and has no daemon that could answer."""
+        """Stop waiting for an incarnation whose daemon has stopped the array and exited."""
         track.departed = {x: r for x, r in track.departed.items() if x.node != record.life.node}
         track.departed[record.life] = record
         for commit in track.open:
@@ -663,7 +664,7 @@ class Commits:
         self._try_release(track)
 
     def reproject_all(self) -> None:
-        """A late writer may have overwritten superblocks: write them again."""
+        """Rewrite all superblocks, which a former writer's late write may have overwritten."""
         for track in list(self.tracks.values()):
             self._reproject(track)
 
@@ -673,8 +674,11 @@ class Commits:
             self.next(track)
 
     def patrol(self, count: int = 1) -> None:
-        """The same now and then, for the next arrays; with a new stamp where applications write,
-        which needs no commit: or a copy of a member would pass for it, however old."""
+        """Refresh the superblocks of the next `count` arrays, round robin.
+
+        An array in use also gets a new commit version. Application writes cause no commits, so
+        an old copy of a member would otherwise look current.
+        """
         keys = sorted(key for key in self.tracks if key != CLUSTER_KEY)
         for _ in keys[:count]:
             self._patrolled = keys[bisect_right(keys, self._patrolled) % len(keys)]
@@ -688,7 +692,7 @@ class Commits:
         else:
             self._reproject(track)
 
-    # --- again, with backoff --------------------------------------------------------------
+    # --- retries and lagging nodes --------------------------------------------------------
 
     def _backoff(self, track: Track, *, restart: bool) -> None:
         t = self._env.timing
@@ -696,7 +700,7 @@ class Commits:
         self._env.after(("commit", track.key), max(track.wait_ms, self._backlog_ms()))
 
     def _backlog_ms(self) -> int:
-        """How long answers may take with so many commits in flight; retries would add to that."""
+        """Estimate the time that outstanding replies need. Earlier retries would only add load."""
         busy = sum(1 for t in self.tracks.values() if t.open or t.entry is not None)
         answers = max(busy, len(self._recommits)) * len(self._membership.up)
         return min(answers * ANSWER_MS, self._env.timing.apply_deadline_ms // 2)
@@ -717,7 +721,7 @@ class Commits:
         self._backoff(track, restart=False)
 
     def _press(self, track: Track) -> None:
-        """Remind who has not applied; one that cannot for too long is evicted."""
+        """Resend the commit to lagging nodes, and mark overdue nodes for fencing."""
         oldest = track.open[0]
         for life in self._awaited(track):
             if life.node in self._membership.up or life == self._env.me:
@@ -731,12 +735,14 @@ class Commits:
                 self._membership.condemn(life)
 
     def _awaited(self, track: Track) -> list[Life]:
-        """For any open commit: a node that is stuck in the oldest may need the others' answers to
-        the newest before it can go on."""
+        """Return the incarnations that have yet to apply any of the open commits.
+
+        A node that is stuck in the oldest commit may need the other nodes to apply the newest.
+        """
         return sorted({life for one in track.open for life in self.applied.missing(track, one)})
 
     def on_restarted(self, life: Life) -> None:
-        """The daemon of a life has started again, and knows nothing of what was applied there."""
+        """Make a restarted daemon apply the newest commits again."""
         self.applied.restarted(life, self.tracks.values())
         for track in list(self.tracks.values()):
             newest = track.committed
@@ -752,7 +758,7 @@ class Commits:
             self._send_apply(track, life.node)
 
     def expected_digest(self) -> int:
-        """What a node that has caught up reports."""
+        """Return the state digest that a fully caught-up node reports."""
         if self._digest is None:
             applied = {k: t.committed.stamp for k, t in self.tracks.items() if t.committed}
             self._released = {k: t.released for k, t in self.tracks.items() if t.released.term}
@@ -760,7 +766,7 @@ class Commits:
         return self._digest
 
     def has_caught_up(self, reported: int) -> bool:
-        """Whether a node with this digest has every commit, and no change is about to be one."""
+        """Return whether the digest is current and no change is being prepared or replicated."""
         if not self._election.ready or reported != self.expected_digest():
             return False
         return all(t.stage in (Stage.IDLE, Stage.PROJECTING) for t in self.tracks.values())
@@ -772,13 +778,14 @@ class Commits:
             self._confirmed[node] = self._released
 
     def catch_up(self, node: NodeId) -> None:
-        """A node's digest differs: send it what it lacks, not more often than backoff allows."""
+        """Resend the commits and `Release` messages that a node may lack, at a limited rate."""
         due_ms = self._caught_up_ms.get(node, 0)
         if not self._election.ready or self._env.now_ms < due_ms:
             return
         pause_ms = max(2 * self._env.timing.heartbeat_ms, self._backlog_ms())
         pause_ms += ANSWER_MS * max(len(self.tracks) - SMALL_ARRAYS_MAX, 0)
-        # With many arrays a heartbeat often crosses a commit. A second mismatch gets everything.
+        # With many arrays a heartbeat often crosses a commit, so a first mismatch repeats only the
+        # unconfirmed `Release` messages. A second mismatch repeats all of them.
         confirmed = self._confirmed.pop(node, {})
         self._caught_up_ms[node] = self._env.now_ms + pause_ms
         life = self._membership.lives.get(node)
@@ -792,25 +799,24 @@ class Commits:
 
 
 def _commits_next(track: Track) -> bool:
-    """After a takeover every array drops the dead node, which writes its superblocks anyway."""
+    """Return whether an `EndLife` commit comes next, which will write the superblocks anyway."""
     ends_life = bool(track.queue) and isinstance(track.queue[0].change, EndLife)
     return ends_life and len(track.open) < OPEN_MAX
 
 
 def _comes_too_late(ask: Ask, track: Track) -> bool:
-    """Whether it still waits for its turn as the array is forgotten."""
+    """Return whether the proposal is still queued, and so is refused if the array is forgotten."""
     return ask in track.queue and not isinstance(ask.change, ReleaseArray)
 
 
 def _removed(
     before: ArrayState | ClusterState | None, after: ArrayState | ClusterState
 ) -> frozenset[DeviceId]:
-    """The devices that are members no more."""
     if not (isinstance(before, ArrayState) and isinstance(after, ArrayState)):
         return frozenset()
     return frozenset(m.device for m in before.members if after.member(m.device) is None)
 
 
 def key_of(change: Change) -> str:
-    """The entry that a change is about."""
+    """Return the key of the entry that a change modifies."""
     return CLUSTER_KEY if isinstance(change, ClusterChange) else change.array

@@ -1,14 +1,17 @@
-"""Going on before a node is fenced from the members that were lost with it.
+"""Deferred fences: continuing before a node is fenced from members that were lost with it.
 
-* A member that refuses the node's preemption for `path_retry_ms` is failed, and the fence is
-  deferred for that member by the same commit. Not if the node's host is known to be up without a
-  working daemon: nothing then holds its md, which may acknowledge writes that only that member has.
-* Blocked writes go on once a node that has missed a failure is reset, or is locked out of all
-  members that stay in use. That too needs a committed deferral. All else waits for the whole fence.
-* A deferred fence ends when the node applies the failure, or when a provider confirms it. Until
-  then the node gets no I/O lease (membership.py).
+The node must never acknowledge a write that the surviving members lack, and its late writes to a
+lost member must do no harm (docs/adr/0027-site-loss.md).
 
-docs/adr/0027-site-loss.md has the argument.
+* If the node cannot be preempted on a member for `path_retry_ms`, one commit fails the member and
+  defers its fence. The node has not applied that failure, so each of its writes still needs a
+  surviving member, where it is fenced.
+* Nothing is deferred if the node's host is known to be up without a working daemon. Its md could
+  then drop a surviving member by itself, and acknowledge writes that only the lost member has.
+* After the deferral is committed, writes are unblocked once the node is reset or locked out of all
+  remaining members. It can then complete no write. Everything else waits for the full fence.
+* The deferral ends when the node applies the failure or a provider confirms the fence. Until then
+  the node gets no I/O lease (`membership.py`), and the member is not reused (`site_loss.py`).
 """
 
 from dataclasses import dataclass
@@ -28,30 +31,30 @@ if TYPE_CHECKING:
     from mdcluster.core.node import Node
 
 TIMING_MS = 500
-"""Between two attempts while a member's outage is being timed."""
+"""Interval between fence attempts while the writer measures the length of a member's outage."""
 
 
 @dataclass(slots=True)
 class _Progress:
-    """The providers' latest answer for one silence of a node."""
+    """The fence providers' latest result. It is valid until the node is heard from again."""
 
     answer: FenceWaits
-    unreachable_ms: dict[DeviceId, int]  # since when, in every attempt
+    unreachable_ms: dict[DeviceId, int]  # when each member's continuous outage began
 
 
 class DeferredFences:
-    """Holds nothing on other nodes than the writer."""
+    """Defers and later completes fences. It has state only while this node is the writer."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._progress: dict[Life, _Progress] = {}
         self._confirmed: set[Life] = set()
-        self._asked: dict[Life, tuple[int, str]] = {}  # when to ask again; the latest answer
+        self._asked: dict[Life, tuple[int, str]] = {}  # next attempt's time, and the last result
 
     def end_term(self) -> None:
         self._progress, self._confirmed, self._asked = {}, set(), {}
 
-    # --- before the node's end is committed --------------------------------------------------
+    # --- deferring a fence -------------------------------------------------------------------
 
     def on_waits(self, ev: FenceWaits) -> None:
         node = self._node
@@ -96,11 +99,11 @@ class DeferredFences:
     def _has_lasted(self, state: ArrayState, device: DeviceId, since_ms: int) -> bool:
         member = state.member(device)
         if member is not None and member.io_error:
-            return True  # its outage has been timed by whoever failed it
+            return True  # the node that reported the I/O error has already waited out the outage
         return self._node.env.now_ms - since_ms >= (self._node.commits.outages.retry_ms or 0)
 
     def _undeferred(self, state: ArrayState, life: Life) -> set[DeviceId]:
-        """Failed members that the life may still use, with no record of that."""
+        """Return the failed members that the node may still write to and that have no deferral."""
         in_use = {member.device for member in state.writable}
         return members_at_risk(self._node, state) - in_use - deferred_for(state, life)
 
@@ -110,25 +113,25 @@ class DeferredFences:
         return progress.answer.stopped or locked_out
 
     def is_harmless(self, state: ArrayState, life: Life) -> bool:
-        """Whether blocked writes of this committed state need not wait for the life."""
+        """Return whether writes may be unblocked before this incarnation applies `state`."""
         progress = self._progress_of(life)
         if progress is None or not deferred_for(state, life) or self._undeferred(state, life):
             return False
         return self._cannot_write(state, progress)
 
     def on_deferred(self, state: ArrayState) -> None:
-        """A deferral is committed, so the providers have less to do."""
+        """Retry fencing at once, because a committed deferral leaves fewer members to fence."""
         for life in sorted({life for life, _ in state.unfenced}):
             self._node.membership.ask_again_in(life, 0)
 
-    # --- afterwards --------------------------------------------------------------------------
+    # --- completing a deferred fence ---------------------------------------------------------
 
     def on_confirmed(self, ev: Fenced) -> None:
         if ev.deferred and ev.heard_ms == self._node.membership.heard_ms(ev.life):
             self.confirm(ev.life)
 
     def confirm(self, life: Life) -> None:
-        """No write of this life can reach any member."""
+        """Record that no write of this incarnation can reach any member."""
         if self._node.election.is_writer and life in self._node.ledger.unfenced:
             self._confirmed.add(life)
 

@@ -1,7 +1,7 @@
-"""What a proposal would lead to, or why it is refused: asked by the pipelines, and by dry runs.
+"""Evaluation of proposals, for commits and dry runs. It has no side effects.
 
-Nothing is changed here. A change of an array is applied by arrays.py; what hangs on more than the
-array (voters, fenced lives, other arrays, how far a pass has come, who lags behind) is added here.
+`rules/arrays.py` computes an array's new state. This module adds the checks that need more context:
+voters, fenced incarnations, other arrays, sync progress and lagging nodes.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -61,11 +61,11 @@ from mdcluster.core.rules.voters import change_voters, forget_array, with_restar
 from mdcluster.core.upgrade import Upgrade, level_refusal
 
 _SELF_CONTAINED = (MarkMembers, JoinRunner, LeaveRunner, EndLife, BeginSync, Checkpoint, EndSync)
-"""Changes that come for all arrays at once, and whose rules look at no other array."""
+"""Changes that can arrive for all arrays at once, and whose rules depend on no other array."""
 
 
 class Evaluation:
-    """Of the writer; tracks: of all entries, as they are now."""
+    """Computes the outcome of a proposal from the current state of the writer's pipelines."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class Evaluation:
         upgrade: Upgrade | None = None,
         in_reach: Callable[[ClusterState], bool] = lambda _: True,
     ) -> None:
-        """The defaults are for callers of version 0.2: no shared timings, and no witness."""
+        """`upgrade` and `in_reach` have defaults for compatibility with version 0.2."""
         self._upgrade = upgrade
         self._in_reach = in_reach
         self._env = env
@@ -92,7 +92,7 @@ class Evaluation:
     def evaluate(
         self, track: Track, ask: Ask, runners: tuple[Life, ...], first: Iterable[Change] = ()
     ) -> ArrayState | ClusterState | Refused:
-        """The state this proposal would lead to now. first: changes that go before it."""
+        """Return the proposal's new state or its refusal. `first` lists preceding changes."""
         first = tuple(first)
         after = self._outcome(track, ask, runners, first)
         if isinstance(after, Refused):
@@ -103,7 +103,7 @@ class Evaluation:
     def _over_capacity(
         self, track: Track, after: ArrayState | ClusterState, first: tuple[Change, ...]
     ) -> str:
-        """Commits in flight count, so that two entries cannot pass a limit together."""
+        """Return the limit that `after` exceeds, or ''. Commits in flight count towards limits."""
         before, cluster = state_of(track), state_of(self._tracks()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if isinstance(after, ClusterState):
@@ -144,7 +144,7 @@ class Evaluation:
         if isinstance(change, SetRestart):
             return with_restart(cluster, change)
         if isinstance(change, FailMember) and cluster.level < 4:
-            change = replace(change, io_error=False)  # older nodes could not store it
+            change = replace(change, io_error=False)  # older nodes cannot store this flag
         if isinstance(change, AdoptArray):
             serial = last_serial(self._ledger.cluster, change.array)
             change = replace(change, state=replace(change.state, last_serial=serial))
@@ -209,7 +209,7 @@ class Evaluation:
         )
 
     def _judged(self, track: Track, change: ArrayChange) -> ArrayChange:
-        """The end of a life says what its bitmap covers, if every node can store that."""
+        """Add to an `EndLife` whether the node may have lost bits, and the failures it missed."""
         cluster = state_of(self._tracks()[CLUSTER_KEY])
         assert isinstance(cluster, ClusterState)
         if not isinstance(change, EndLife) or cluster.level < 5:
@@ -222,7 +222,7 @@ class Evaluation:
         return result.why if isinstance(result, Refused) else ""
 
     def others(self, key: str) -> tuple[ArrayState, ...]:
-        """All other arrays, also those on their way to be committed."""
+        """Return the states of all other arrays, including states that are not committed yet."""
         states = []
         for track in self._tracks().values():
             entry = track.entry or track.committed
@@ -231,13 +231,14 @@ class Evaluation:
         return tuple(states)
 
     def too_early(self, track: Track, change: Change) -> str:
-        """A change of the shape starts from a state that every node has: see reshape.py.
+        """Return why the change must wait for nodes to apply earlier commits, or ''.
 
-        And a device is erased when no node can still use it as the member that it was.
+        A reshape must start from a state that every node has (see `reshape.py`). A device may be
+        erased only when no node can still use it as a member.
         """
         why = activation_wait(self._env, self._membership, state_of(track), change)
         if why := why or self._forget_wait(change):
-            return why  # for dry runs; a proposal has waited in `unsettled`
+            return why  # only dry runs get here, since real proposals wait in `unsettled`
         about: Track | None = track
         if isinstance(change, EraseDevice):
             about = self._tracks().get(change.array)
@@ -257,9 +258,10 @@ class Evaluation:
         return isinstance(state, ArrayState) and starts_for_check(state, change, level)
 
     def _is_stopping(self, track: Track) -> bool:
-        """Whether a live node has yet to apply its stop: skipping it would keep its old slot.
+        """Return whether a live node has yet to apply a commit that stops the array on it.
 
-        The former owner of an exclusive array is waited for even if it is silent.
+        If a start overtook the stop, the node would keep its old bitmap slot. The former owner of
+        an exclusive array counts even if it is silent.
         """
         return any(
             life not in commit.entry.state.running
@@ -277,7 +279,7 @@ class Evaluation:
         )
 
     def unsettled(self, track: Track, change: Change) -> str:
-        """Why it has to be asked for again ('' if it can be done, or refused, by now)."""
+        """Return why the proposer must retry later, or '' if the change can be decided now."""
         state = state_of(track)
         if isinstance(state, ClusterState):
             return self._not_held(state, change) or self._forget_wait(change)
@@ -291,7 +293,7 @@ class Evaluation:
         )
 
     def _unheard(self, state: ArrayState | None, change: Change) -> str:
-        """Why nobody knows yet if the array that is to be started runs."""
+        """Return why a start must wait for an answer from a node, or ''."""
         node = change.node if isinstance(change, StartArray) else None
         if node is not None and node in self._membership.up and not self._membership.alive(node):
             return f"waiting for a heartbeat from {self._env.name_of(node)}"
@@ -306,9 +308,9 @@ class Evaluation:
         )
 
     def term_needed(self, change: Change) -> int:
-        """The term that this writer has to stand down with, or 0.
+        """Return the term that the next writer must exceed for this change, or 0 if none.
 
-        If an array is adopted whose events its own stamps would not exceed: the next is above.
+        An adopted array needs commit versions above its event count.
         """
         if not isinstance(change, AdoptArray):
             return 0
@@ -317,13 +319,13 @@ class Evaluation:
         if self._ledger.stamp(change.array).next(self._ledger.term).events > change.events:
             return 0
         if change.events >= EVENTS_MAX:
-            return 0  # refused as implausible
+            return 0  # `adoption_problem` refuses such an event count
         return max(change.events >> 32, self._ledger.term)
 
     def _forget(
         self, state: ClusterState, change: ForgetArray, *, stopped: bool = False
     ) -> ClusterState | Refused:
-        """One that is given up is forgotten up to its latest commit. stopped: in a dry run."""
+        """Add a tombstone, or refuse. `stopped` means that a dry run assumes an earlier stop."""
         given_up = change.stamp == ZERO
         track = self._tracks().get(change.array)
         entry = track.committed if track and given_up else None
@@ -338,7 +340,7 @@ class Evaluation:
         return Refused(why) if given_up else state
 
     def _forget_wait(self, change: Change) -> str:
-        """Why a lost array that is stopped or released cannot be forgotten just yet."""
+        """Return why `--forget` of a stopped or released array must wait, or ''."""
         if not (isinstance(change, ForgetArray) and change.lost):
             return ""
         track = self._tracks().get(change.array)
@@ -351,7 +353,7 @@ class Evaluation:
         return f"{entry.state.name}: waiting for every node to apply the previous change"
 
     def _is_going(self, track: Track) -> bool:
-        """Whether the commit that forgets the array is under way: nothing begins in it any more."""
+        """Return whether the array's tombstone is being committed, which bars further changes."""
         cluster = self._tracks().get(CLUSTER_KEY)
         entry = cluster.entry if cluster else None
         if entry is None or track.committed is None or not isinstance(entry.state, ClusterState):
@@ -359,8 +361,10 @@ class Evaluation:
         return gone_at(entry.state, track.key) >= track.committed.stamp
 
     def may_forget(self, change: ForgetArray) -> bool:
-        """Whether nobody needs this array, and nobody lags behind: every member is plain, if it is
-        released (but for lost ones), or nobody runs it, if it is given up."""
+        """Return whether the array is out of use and every node has applied its commits.
+
+        A released array also needs plain superblocks on all members, unless the members are lost.
+        """
         track = self._tracks().get(change.array)
         entry = track.committed if track else None
         return (
@@ -379,10 +383,11 @@ class Evaluation:
         return not (state.active or state.running)
 
     def _not_held(self, state: ClusterState, change: Change) -> str:
-        """The voters change only when a quorum of the new ones has stored whatever was committed.
+        """Return why a voter change must wait, or ''.
 
-        Quorums of two sets in a row meet, those of the next but one need not: without this an
-        entry could be lost that only some of the first set have (docs/adr/0008).
+        A quorum of the new voters must first store every committed entry. Quorums of consecutive
+        voter sets overlap, but after two changes they need not, and an entry that only some of the
+        first set have stored could be lost (docs/adr/0008).
         """
         if Policy.CHANGES_VOTERS not in policy_of(change):
             return ""
@@ -406,14 +411,14 @@ class Evaluation:
         return ""
 
     def _endings(self, state: ArrayState | None) -> list[EndLife]:
-        """The lives that were fenced end in the very next commit: none may leave in order."""
+        """Return an `EndLife` for each fenced incarnation, so that no stop counts it as clean."""
         running = state.running if state is not None else ()
         return [EndLife(state.uuid, x) for x in running if x in self._membership.fenced and state]
 
     def _checkpoints(
         self, state: ArrayState | None, changes: Iterable[Change]
     ) -> tuple[Checkpoint, ...]:
-        """How far a pass has come that these changes may end: it goes on from there later."""
+        """Return a checkpoint if the changes may interrupt the sync, so that it can resume."""
         ends = any(Policy.SAVES_CHECKPOINT in policy_of(x) for x in changes)
         found = self._progress(state) if state is not None and ends else None
         return (found,) if found is not None else ()
@@ -427,7 +432,7 @@ class Evaluation:
         return None
 
     def _erase_refusal(self, change: EraseDevice, first: tuple[Change, ...]) -> Refused | None:
-        """first: they may take the device out of its array, or have that forgotten."""
+        """Refuse to erase a member, unless a change in `first` removes it or forgets its array."""
         if any(isinstance(c, RemoveMember) and c.device == change.device for c in first):
             return None
         forgotten = {c.array for c in first if isinstance(c, ForgetArray)}
@@ -439,7 +444,7 @@ class Evaluation:
 
 
 def _between_sizes(state: ArrayState | None, change: Change) -> str:
-    """Two sizes at once are as many as an array can have, and only while it is written."""
+    """Return why the change must wait until the current resize has reached every node, or ''."""
     if state is None or state.former_sectors is None:
         return ""
     if Policy.NEEDS_SETTLED_SIZE not in policy_of(change):
@@ -455,7 +460,7 @@ def _bitmap_pending(state: ArrayState | None, change: Change) -> str:
 
 
 def _widened(change: ArrayChange, state: ArrayState | None, cluster: ClusterState) -> ArrayChange:
-    """A stop on the last node stops the array as a whole, so that its members can be reused."""
+    """Turn a stop on the last node into a full stop, so that the members can be reused."""
     shared = state is not None and not state.exclusive
     if isinstance(change, StopArray) and change.node is not None and state and shared:
         nodes = (voter.node for voter in cluster.voters if voter.node is not None)
@@ -465,7 +470,7 @@ def _widened(change: ArrayChange, state: ArrayState | None, cluster: ClusterStat
 
 
 def _among_bits(state: ArrayState | None, change: Change) -> str:
-    """What dead nodes left behind is resynced before an array is still: see arrays.py."""
+    """Return why a pause or `--readonly` must wait for a bitmap resync (see `arrays.py`), or ''."""
     stills = Policy.STOPS_SYNC in policy_of(change)
     if not stills or state is None or not has_bits_of_others(state):
         return ""
@@ -473,12 +478,11 @@ def _among_bits(state: ArrayState | None, change: Change) -> str:
 
 
 def _during_repair(state: ArrayState | None, change: Change) -> str:
-    """The keeper interrupts it in a commit of its own: md has to be idle before this one."""
+    """Return why the change must wait until `Keeper` has interrupted a background repair, or ''."""
     if state is None or not is_repairing(state) or Policy.NEEDS_IDLE not in policy_of(change):
         return ""
     return f"{state.name}: interrupting the background repair"
 
 
 def state_of(track: Track) -> ArrayState | ClusterState | None:
-    """As it is committed."""
     return track.committed.state if track.committed else None

@@ -1,9 +1,8 @@
-"""Dry runs at the writer: what changes would do, found out as if they were made. None is.
+"""Dry runs on the writer: the effects that changes would have, without committing them.
 
-Rules of this file: refusals, states and rounds are those of the pipelines (commits.py,
-preparing.py), of what is committed now; the only round that is held is the one that opens the
-members of an array to be started, for it changes nothing. What only a round could tell (a device
-that one node does not see, an array in use elsewhere) the plan names as what has to be done first.
+A dry run evaluates the committed state with the same code as a real proposal. The only round that
+it runs opens the members for a start, which changes nothing. The plan merely lists other rounds, so
+a dry run cannot detect that a node misses a new device or has the array in use.
 """
 
 from collections.abc import Callable
@@ -34,11 +33,11 @@ from mdcluster.core.rules.unowned import as_reported, needs_stopped
 from mdcluster.core.waits import Wait
 
 Advise = Callable[[Plan | str], None]
-"""Takes the plan, or why the changes would be refused."""
+"""Callback that receives the plan, or the reason for a refusal."""
 
 
 class Foresight:
-    """waiting: all that does not go on."""
+    """Answers dry-run requests. `waiting` returns the writer's current `--why` records."""
 
     def __init__(
         self,
@@ -51,13 +50,13 @@ class Foresight:
         self._commits = commits
         self._preparing = preparing
         self._waiting = waiting
-        self._opening: set[str] = set()  # dry runs of a start whose round is under way
+        self._opening: set[str] = set()  # IDs of the dry runs whose open round is running
 
     def end_term(self) -> None:
         self._opening.clear()
 
     def on_consult(self, sender: Life, msg: Consult) -> None:
-        """Answered at once, or when the members of an array to be started have been opened."""
+        """Answer a dry-run request. A start is answered after the nodes have opened the members."""
 
         def advise(found: Plan | str) -> None:
             plan, refusal = (None, found) if isinstance(found, str) else (found, "")
@@ -91,7 +90,7 @@ class Foresight:
 
         if (stop := self._stop_before(change)) is not None and stop.node == change.node:
             runner = tuple(x for x in self._preparing.candidates() if x.node == stop.node)
-            to(self._plan(track, asks, Opened(runner, ())))  # it has every member open
+            to(self._plan(track, asks, Opened(runner, ())))  # the node has all members open already
             return
         if asks[0].proposal in self._opening:
             return
@@ -109,7 +108,7 @@ class Foresight:
     def _plan(
         self, track: Track | None, asks: list[Ask], opened: Opened | None = None
     ) -> Plan | str:
-        """One after the other, each made of what those before it led to."""
+        """Evaluate the changes in sequence, each on the state that its predecessors produce."""
         track = track or Track(key_of(asks[0].change) if asks else "")
         states: dict[str, ArrayState | ClusterState] = {}
         made: list[Change] = list(opened.failures) if opened else []
@@ -149,7 +148,7 @@ class Foresight:
         return Outlook(before, after, str(kind), tuple(sorted(asked)), tuple(sorted(must)))
 
     def _stop_before(self, change: Change) -> StopArray | None:
-        """The stop that the writer would make first, if the array only runs for a sync."""
+        """Return the stop that must precede the change if the array runs only for a sync."""
         track = self._commits.tracks.get(getattr(change, "array", ""))
         state = state_of(track) if track else None
         if isinstance(state, ArrayState) and state.sync_only and needs_stopped(change):
@@ -157,7 +156,7 @@ class Foresight:
         return None
 
     def _waits(self, track: Track, asks: list[Ask]) -> list[str]:
-        """What would have to be over before the first of them is begun."""
+        """Describe everything that the first change would have to wait for."""
         waits = [wait.text for wait in self._waiting() if wait.key == track.key]
         busy = len(track.queue) + (track.stage is not Stage.IDLE)
         if busy:

@@ -1,16 +1,16 @@
 """Former writers whose metadata writes may still land (feature level 6).
 
-The write gate is checked before a write, so a daemon that stalls in between writes late. Most such
-writes are harmless, since the next superblock write undoes them. The others matter only to a disk
-that changes hands.
+The write gate is checked before each write, so a daemon that stalls after the check writes late.
+The next superblock write undoes such a write, unless the disk has since been released, erased or
+reused. These rules keep late writes away from such disks:
 
-* A writer is listed in the cluster entry before its gate opens.
-* It is unlisted once it has no write under way: it has said so, transferred the role, been
-  restarted or fenced, or is no longer a voter.
-* Until then a release, an erasure and the first write to a disk that it has claimed all wait. A new
-  claim waits only for a silent one. One that answers has to find the disk, which it cannot while a
-  write to that disk hangs.
-* A silent one is fenced only when something waits for it.
+* A writer is listed in the cluster entry before its write gate opens, so all successors know of it.
+* It stays listed until it can have no write in flight: it has reported so, has transferred the
+  role, has been restarted or fenced, or is no longer a voter.
+* Until then, `--release`, an erasure and the first write to a disk that it has claimed all wait.
+* A claim of a new disk waits only for a silent former writer. A former writer that answers joins
+  the claim round instead, and cannot complete the round while its write to that disk hangs.
+* A silent former writer is fenced only when a change waits for it.
 """
 
 from mdcluster.core.cures import NODE, Hint, mdcadm
@@ -31,7 +31,10 @@ from mdcluster.core.model import (
 
 
 class FormerWriters:
-    """outlives: a life is a boot, so the host's last writes may still be in the fabric."""
+    """Decides when a former writer can have no metadata write in flight.
+
+    `outlives` means that an incarnation is a boot, whose last writes may still be in the fabric.
+    """
 
     def __init__(self, env: Env, ledger: Ledger, membership: Membership, *, outlives: bool) -> None:
         self._env = env
@@ -39,13 +42,13 @@ class FormerWriters:
         self._membership = membership
         self._outlives = outlives
         self._finished: set[Life] = set()
-        self._writing: set[Life] = set()  # they have answered in this term
+        self._writing: set[Life] = set()  # former writers that reported a write in flight
 
     def end_term(self) -> None:
         self._finished, self._writing = set(), set()
 
     def on_heartbeat(self, life: Life, *, writing: bool) -> None:
-        """A node that answers in this term has shut its gate."""
+        """Record a heartbeat reply, which proves that the sender has closed its write gate."""
         if life in self._ledger.cluster.writers:
             (self._writing if writing else self._finished).add(life)
 
@@ -65,7 +68,7 @@ class FormerWriters:
         return {life for life in lives if not self._membership.is_silent(life)}
 
     def wait_before(self, change: Change) -> str:
-        """Why the change has to wait; '' if it need not."""
+        """Return why the change must wait for a former writer, or ''."""
         if isinstance(change, ReleaseArray | EraseDevice):
             return self.wait_for(self.unfinished)
         if isinstance(change, CreateArray | AdoptArray | AddMember):
@@ -73,7 +76,7 @@ class FormerWriters:
         return ""
 
     def wait_for(self, lives: list[Life]) -> str:
-        """Have the silent ones fenced. Returns the reason for waiting; '' if there are none."""
+        """Fence the silent incarnations in `lives`. Return the reason to wait, or '' if empty."""
         for life in lives:
             if self._membership.died_unlisted(life):
                 self._membership.evict(life)

@@ -1,19 +1,15 @@
-"""What the writer proposes by itself, and the resync passes it runs.
+"""The writer's automatic proposals, and the syncs that it runs.
 
-Rules of this file:
-
-* the end of a life is committed only after it was fenced; a life joins an array only if it runs
-  on a life that has answered in this term, or if every life listed there has ended, and never
-  beside an earlier life of its own node;
-* a pass begins or goes on only after every listed life has answered in this term or was
-  fenced: an old writer's kernel may still be copying;
-* a member that no node can find is failed, after `degraded_wait_ms`, so that an array starts
-  degraded rather than never, and only if its data survive without all of those: storage may
-  come later than its hosts;
-* a size that changes is settled once every node has the new one, before any pass begins;
-* the voter set follows clusterips once a quorum of nodes has read the same file, one voter
-  at a time;
-* a revoked voter that the witness could elect loses its vote at once, and is not bound again.
+* `EndLife` is proposed only for a fenced incarnation, which can no longer write.
+* A node joins an array only if a listed incarnation has answered in this term, or none is listed.
+  It never joins while an earlier incarnation of the same node is listed.
+* A sync starts or resumes only after every listed incarnation has answered in this term or been
+  fenced, because a former writer's kernel may still be copying.
+* A member that no node finds is failed if the other members have all the data, so that the array
+  can start. The writer first waits `degraded_wait_ms`, since storage may come up after the hosts.
+* A resize is settled once every node has the new size, and before any sync starts.
+* The voter set follows clusterips, one voter at a time, once a quorum has read the same file.
+* A revoked voter that the witness could elect loses its vote at once, and is not bound again.
 """
 
 from collections.abc import Callable, Iterable
@@ -72,7 +68,7 @@ DEGRADED_WAIT_MS = 3000
 
 
 HAND_OVER_WAIT_MS = 10_000
-"""How long a writer may lack an array that waits for a resync before it hands over."""
+"""How long a writer has to join an array that needs a sync, before it transfers the role."""
 
 JOINING = "a node is joining"
 FAILING = "a member failure is being committed"
@@ -81,9 +77,9 @@ ENDING = "a committed change has cancelled it"
 
 
 class Absence:
-    """Which nodes miss which members of an array that cannot start yet.
+    """The members that each node misses, for an array that cannot start yet.
 
-    since_ms: since when it could without them; None: it cannot.
+    `since_ms` is when a degraded start became possible, or None while too many members are missing.
     """
 
     def __init__(self, since_ms: int) -> None:
@@ -92,7 +88,7 @@ class Absence:
 
 
 class Keeper:
-    """The writer's own initiative; holds nothing on other nodes."""
+    """Proposes the changes that the cluster needs. It is active only on the writer."""
 
     def __init__(
         self,
@@ -120,25 +116,25 @@ class Keeper:
         self.repairs = RepairScheduler(env)
         self.unowned = UnownedSyncs(env)
         self.passes: dict[ArrayId, Pass] = {}
-        self.leftovers: dict[ArrayId, Announcer] = {}  # holds without a pass that lets them go
-        self._resting: dict[ArrayId, Callable[[], None]] = {}  # what waits for a pass to rest
-        self._abandoned: dict[ArrayId, Announcer] = {}  # of passes that were not let go in order
+        self.leftovers: dict[ArrayId, Announcer] = {}  # lift suspended ranges that no sync owns
+        self._resting: dict[ArrayId, Callable[[], None]] = {}  # called once the sync has quiesced
+        self._abandoned: dict[ArrayId, Announcer] = {}  # announcers of abruptly stopped syncs
         self.absent: dict[ArrayId, Absence] = {}
-        self.unable: dict[ArrayId, dict[Life, str]] = {}  # who stays out of an array, and why
+        self.unable: dict[ArrayId, dict[Life, str]] = {}  # why each node cannot run the array
         self._next_join_ms: dict[tuple[ArrayId, Life], tuple[int, int]] = {}
-        self._began: set[tuple[ArrayId, int]] = set()  # passes begun in this term
-        self._hand_over_ms = 0  # not before, to a node that runs what this one does not
+        self._began: set[tuple[ArrayId, int]] = set()  # the syncs that were started in this term
+        self._hand_over_ms = 0  # earliest time to transfer the writer role for a sync
         self.degraded_wait_ms = DEGRADED_WAIT_MS
-        self._waited: set[ArrayId] = set()  # a second missing member does not double the wait
+        self._waited: set[ArrayId] = set()  # arrays that have already waited `degraded_wait_ms`
         self._compare_ms = 0
-        self._close_ranks_ms = 0  # not before: a node may refuse it for long
-        # Arrays with nothing to do until they, or the nodes, change.
+        self._close_ranks_ms = 0  # earliest time to retry `CloseRanks`, which nodes may refuse
+        # These arrays need no action until their state or the set of nodes changes.
         self._steady: dict[str, ArrayState] = {}
         self._steady_among: tuple[set[Life], ...] = ()
         self._revoked: frozenset[str] = frozenset()
-        self.stopping = False  # no new passes: the role is being handed over
+        self.stopping = False  # no sync starts, because the writer role is being transferred
 
-    # --- a term begins and ends -----------------------------------------------------------
+    # --- start and end of a term, and settings --------------------------------------------
 
     def begin_term(self) -> None:
         self.stopping = False
@@ -153,7 +149,7 @@ class Keeper:
         self.stopping = False
 
     def stop_passes(self) -> None:
-        """Stop all copying; SyncStopped tells when the last write has returned."""
+        """Stop all syncs. A `SyncStopped` event follows when a sync's last write has returned."""
         self.stopping = True
         for pass_ in self.passes.values():
             pass_.stop()
@@ -164,7 +160,7 @@ class Keeper:
         self._resting, self._steady = {}, {}
 
     def limit(self, limits: SyncLimits) -> None:
-        """What may be copied, from now on."""
+        """Apply new speed and window limits to running and future syncs."""
         self._limits = limits
         for pass_ in self.passes.values():
             pass_.limit(limits)
@@ -172,10 +168,10 @@ class Keeper:
     def revoke(self, names: frozenset[str]) -> None:
         self._revoked = names
 
-    # --- every now and then ---------------------------------------------------------------
+    # --- periodic reconciliation ----------------------------------------------------------
 
     def tend(self, lines: tuple[Line, ...], file_digest: str, key: str = CLUSTER_KEY) -> None:
-        """Propose what is due for the voters, and for one array or (CLUSTER_KEY) all."""
+        """Propose the due changes for the voters and the array `key`. `CLUSTER_KEY` means all."""
         able = self._candidates()
         if self._steady_among != (nodes := self._nodes(able)):
             self._steady, self._steady_among = {}, nodes
@@ -190,14 +186,14 @@ class Keeper:
         self._tend_voters(lines, file_digest)
 
     def _due_tracks(self) -> list[Track]:
-        """A large cluster's busy arrays are left out: each is tended when its commit is done."""
+        """Return the pipelines to check. Large clusters skip those with a commit in flight."""
         tracks = self.unsettled_tracks()
         if len(tracks) <= SMALL_ARRAYS_MAX + 1:
             return tracks
         return [track for track in tracks if track.stage is Stage.IDLE]
 
     def unsettled_tracks(self) -> list[Track]:
-        """All but those of arrays that run in sync wherever they should, with no change pending."""
+        """Return all pipelines except those of healthy arrays with no pending change."""
         steady = self._steady if self._steady_among == self._nodes(self._candidates()) else {}
         return [
             track
@@ -232,7 +228,7 @@ class Keeper:
 
     def _tend_array(self, track: Track, state: ArrayState, able: set[Life]) -> None:
         if state.exclusive:
-            self.tend_rest(state.uuid)  # an activation must not wait for a pass that is ending
+            self.tend_rest(state.uuid)  # an activation must not wait for a sync that is ending
         if state.released and track.committed is not None:
             self._drop_pass(state.uuid)
             forget = ForgetArray(state.uuid, track.committed.stamp, state.last_serial)
@@ -250,7 +246,7 @@ class Keeper:
         if settled and pass_ is not None:
             if not self._replica.failures_pending(state.uuid):
                 pass_.resume(FAILING)
-            pass_.resume(RESTING)  # what it was to rest for was refused after all
+            pass_.resume(RESTING)  # the change that paused the sync was refused
         if settled and not self.stopping and not self._lets_go(state):
             level = self._ledger.cluster.level
             if step := self.unowned.next_step(state, level):
@@ -261,7 +257,7 @@ class Keeper:
                 self._commits.own(attempt)
 
     def _tend_shape_and_pass(self, state: ArrayState) -> None:
-        """Every listed node has applied what is committed, and nothing else is to be."""
+        """Propose the next reshape or sync step. Every node must have applied all commits."""
         if state.former_sectors is not None:
             self._commits.own(SettleSize(state.uuid))
             return
@@ -295,11 +291,11 @@ class Keeper:
             self._start_pass(state)
 
     def _hand_over_to_a_runner(self, state: ArrayState) -> None:
-        """Only a node that runs an array can resync it; this one had its time to join."""
+        """Transfer the writer role, if due, since only a node that runs an array can sync it."""
         now_ms = self._env.now_ms
         if now_ms < max(self._hand_over_ms, self._compare_ms) or not state.running:
             return
-        self._compare_ms = now_ms + 1  # once for all arrays
+        self._compare_ms = now_ms + 1  # one comparison covers all arrays
         known = (t.committed.state for t in self._commits.tracks.values() if t.committed)
         able = better_writers(
             (s for s in known if isinstance(s, ArrayState) and self._all_answered(s)),
@@ -313,7 +309,7 @@ class Keeper:
             self._commits.own(HandOver(target))
 
     def _joinable(self, state: ArrayState) -> bool:
-        """Whether it is known to run, or surely runs nowhere: a silent life may hold anything."""
+        """Return False if all listed nodes are silent, since the array's state is then unknown."""
         answered = [self._membership.answered(life) for life in state.running]
         return any(answered) or not answered
 
@@ -323,7 +319,7 @@ class Keeper:
     # --- joins ----------------------------------------------------------------------------
 
     def _join(self, state: ArrayState, able: set[Life]) -> None:
-        listed = {life.node for life in state.running}  # in this life, or in one not yet ended
+        listed = {life.node for life in state.running}  # includes nodes' earlier incarnations
         wanted = [x for x in able if x.node not in listed and self._may_join(state, x)]
         if wanted and not self._paused_for_join(state.uuid):
             return
@@ -339,7 +335,7 @@ class Keeper:
             self._start_degraded(state)
 
     def join_at_once(self, array: ArrayId) -> None:
-        """Somebody wants it started: who could not run it when asked last may now."""
+        """Reset the array's join backoff, so that all nodes try to open its members again."""
         kept = {key: due for key, due in self._next_join_ms.items() if key[0] != array}
         self._next_join_ms = kept
 
@@ -348,7 +344,7 @@ class Keeper:
         return self._membership.answered(life) and self._env.now_ms >= due_ms
 
     def _paused_for_join(self, array: ArrayId) -> bool:
-        """A node writes as soon as it joins: nothing may be copied meanwhile."""
+        """Pause the sync, because a joining node writes at once. Return whether it is idle."""
         pass_ = self.passes.get(array)
         if pass_ is None:
             return True
@@ -360,13 +356,12 @@ class Keeper:
         if pass_ is not None and not self._commits.any_under_way(track, JoinRunner):
             pass_.resume(JOINING)
 
-    # --- coming to rest -------------------------------------------------------------------
+    # --- quiescing syncs ------------------------------------------------------------------
 
     def rest(self, array: ArrayId, then: Callable[[], None], *, idle: bool = False) -> bool:
-        """Whether a pass has to come to rest first; then `then` is called once it has.
+        """Quiesce the array's sync, and return whether the caller must wait for the call of `then`.
 
-        The window that is being copied is completed, none is begun. idle: a pass that is ending
-        does not count as resting.
+        The current window is completed. With `idle`, the caller also waits for an ending sync.
         """
         pass_ = self.passes.get(array)
         if pass_ is None or pass_.done:
@@ -384,16 +379,16 @@ class Keeper:
         return array not in self.passes or self.passes[array].still
 
     def tend_rest(self, array: ArrayId, *, now: bool = False) -> None:
-        """Something of the pass has ended; now: its copying may depend on what has to wait."""
+        """Run the callback of `rest` if the sync has quiesced.
+
+        `now` runs it regardless, because the copy may be blocked by a queued member failure.
+        """
         pass_ = self.passes.get(array)
         if array in self._resting and (now or pass_ is None or pass_.still):
             self._resting.pop(array)()
 
     def progress(self, state: ArrayState) -> Checkpoint | None:
-        """What the pass of the state has complete by now, to be put on record.
-
-        None while it copies what is on record as complete: by the bits of dead lives, or again.
-        """
+        """Return a checkpoint for the sync, or None if it is not past the committed position."""
         if state.sync is None:
             return None
         pass_ = self.passes.get(state.uuid)
@@ -404,17 +399,17 @@ class Keeper:
             found = Checkpoint(state.uuid, state.sync.serial, known)
         return found if found.position_sectors > state.sync.position_sectors else None
 
-    # --- failures -------------------------------------------------------------------------
+    # --- failed and missing members -------------------------------------------------------
 
     def failure_proposed(self, array: ArrayId) -> None:
-        """Nothing is copied in an array until a failure is committed and released everywhere."""
+        """Pause the array's sync until every node has applied the proposed member failure."""
         pass_ = self.passes.get(array)
         if pass_ is not None:
             pass_.suspend(FAILING)
         self.tend_rest(array, now=True)
 
     def note_missing(self, array: str, life: Life, missing: Missing, problem: str) -> None:
-        """What a life lacks of an array, as the last round found; or why it runs it in no case."""
+        """Record a node's reply to an open round: its missing members, or a general `problem`."""
         self._steady.pop(array, None)
         unable = self.unable.setdefault(ArrayId(array), {})
         if problem:
@@ -428,7 +423,7 @@ class Keeper:
             self.absent.pop(ArrayId(array), None)
 
     def _found_all(self, state: ArrayState) -> None:
-        """Who runs an array lacks nothing of it any more."""
+        """Drop the records of missing members for the nodes that now run the array."""
         if state.running or not state.active:
             self._waited.discard(state.uuid)
         absence = self.absent.get(state.uuid)
@@ -439,7 +434,6 @@ class Keeper:
                 del self.absent[state.uuid]
 
     def forget(self, array: ArrayId) -> None:
-        """The array was released."""
         self._drop_pass(array)
         self.unowned.forget(array)
         self._steady.pop(array, None)
@@ -449,12 +443,12 @@ class Keeper:
             del self._next_join_ms[key]
 
     def _drop_pass(self, array: ArrayId) -> None:
-        """A release never comes to `everywhere`, which ends other passes."""
+        """Stop a released array's sync. `everywhere` is never called for such an array."""
         if pass_ := self.passes.pop(array, None):
             pass_.stop()
 
     def _start_degraded(self, state: ArrayState) -> None:
-        """Give up what no node finds, one by one, once all else has been there for a while."""
+        """Fail the members that no node finds, one at a time, once the wait for them is over."""
         absence, now_ms = self.absent.get(state.uuid), self._env.now_ms
         if absence is None:
             return
@@ -468,7 +462,7 @@ class Keeper:
             absence.since_ms = None
         elif absence.since_ms is None:
             absence.since_ms = now_ms
-            self.join_at_once(state.uuid)  # the others may be there any moment
+            self.join_at_once(state.uuid)  # the remaining members may appear at any moment
         elif missing and now_ms - absence.since_ms >= wait_ms:
             why = f"no node can use it: {tried[0][missing[0]]}"
             self._env.notify("member_failed", array=state.uuid, device=missing[0], why=why)
@@ -476,12 +470,12 @@ class Keeper:
             del self.absent[state.uuid]
             self._waited.add(state.uuid)
         elif missing and now_ms - absence.since_ms >= DEGRADED_WAIT_MS:
-            # In a long wait, the backoff must not hide a member that has arrived.
+            # Cap the join backoff, so that a member that arrives during a long wait is noticed.
             soon = now_ms + DEGRADED_WAIT_MS, DEGRADED_WAIT_MS
             for key in ((state.uuid, life) for life in able):
                 self._next_join_ms[key] = min(self._next_join_ms.get(key, soon), soon)
 
-    # --- passes ---------------------------------------------------------------------------
+    # --- running syncs --------------------------------------------------------------------
 
     def _start_pass(self, state: ArrayState) -> None:
         assert state.sync is not None
@@ -502,11 +496,12 @@ class Keeper:
         pass_.begin()
 
     def _lets_go(self, state: ArrayState) -> bool:
-        """Whether holds of a pass that has ended are still being released, one by one."""
+        """Lift suspended ranges that no sync owns. Return True while nodes have yet to confirm."""
         pass_ = self.passes.get(state.uuid)
         if pass_ is not None and pass_.done:
             del self.passes[state.uuid]
-        # A writer that does not run the array copies nothing: no write waits for the hand-over.
+        # If the writer does not run the array, it cannot resume the sync. The ranges are then
+        # lifted, so that writes do not wait for a transfer of the writer role.
         resumes = state.sync is not None and self._env.me in state.running
         if state.uuid in self.passes or (resumes and state.uuid not in self.leftovers):
             return False
@@ -533,7 +528,7 @@ class Keeper:
             left.on_ack(sender, msg)
 
     def on_timer(self, key: TimerKey) -> None:
-        """A timer ("resync", array, what)."""
+        """Dispatch a timer whose key is `("resync", array, purpose)`."""
         pass_, left = self.passes.get(ArrayId(key[1])), self.leftovers.get(ArrayId(key[1]))
         if pass_ is not None:
             pass_.on_timer(key)
@@ -541,7 +536,7 @@ class Keeper:
             left.ask_again()
 
     def _reports(self) -> Iterable[HoldReport]:
-        """What all nodes that have answered hold, this one among them."""
+        """Yield the suspended ranges of this node and of every node that has reported."""
         yield from self._holds.reports()
         for report in self._membership.reports.values():
             yield from report.holds
@@ -551,9 +546,10 @@ class Keeper:
         return {life for life in state.running if life not in gone}
 
     def at_rest(self, state: ArrayState) -> bool:
-        """Whether this state may be released: one that ends a pass drops the holds everywhere.
+        """Return whether `Release` may be sent for this state.
 
-        A member that fails or joins can end a pass in the middle of a window.
+        A member change can end a sync in mid-window. `Release` then lifts all suspended ranges, so
+        the copying has to stop first.
         """
         pass_ = self.passes.get(state.uuid)
         if pass_ is None or (state.sync is not None and state.sync.serial == pass_.serial):
@@ -564,11 +560,11 @@ class Keeper:
         return not pass_.copying
 
     def everywhere(self, state: ArrayState) -> None:
-        """Every listed node has applied this state."""
+        """Update the array's sync after every node has applied `state`."""
         self._found_all(state)
         others = self._others(state)
         if left := self.leftovers.get(state.uuid):
-            # The writer may await its own answer, which it gives only while it runs the array.
+            # Once the writer has stopped the array, it no longer answers its own requests.
             stopped_here = {self._env.me} - set(state.running)
             for life in sorted((left.others - others) | stopped_here):
                 left.gone(life)
@@ -582,21 +578,21 @@ class Keeper:
         pass_.on_state(state)
         if not state.active or self._env.me not in state.running:
             pass_.stop()
-            self.leftovers.pop(state.uuid, None)  # others may hold for it still
+            self.leftovers.pop(state.uuid, None)  # `_lets_go` will lift the other nodes' ranges
             self._abandoned[state.uuid] = pass_.announcer
         if pass_.done:
             del self.passes[state.uuid]
 
     def on_report(self, life: Life) -> None:
-        """A life that a pass has dealt with already reports anew: its daemon was restarted."""
+        """Handle a daemon's first report. A restarted daemon needs the current windows again."""
         self._steady = {}
         for pass_ in self.passes.values():
             pass_.on_restarted(life)
         for unable in self.unable.values():
             unable.pop(life, None)
         for held in self._membership.reports[life].holds:
-            left = self.leftovers.pop(held.array, None)  # what it holds is let go once more
-            if left is not None and held.array not in self.passes:  # else the timer is the pass's
+            left = self.leftovers.pop(held.array, None)  # `_lets_go` will lift the range again
+            if left is not None and held.array not in self.passes:  # a sync shares this timer key
                 self._env.timers.cancel(left.key)
 
     def on_fenced(self, life: Life) -> None:
@@ -626,14 +622,14 @@ class Keeper:
             self._ask_for_lost_acks()
 
     def _ask_for_lost_acks(self) -> None:
-        """A change of voters waits for acknowledgements, which a current node does not repeat."""
+        """Resend commits to nodes whose acknowledgements were lost: a voter change needs them."""
         for node in sorted(filter(self._membership.alive, self._membership.up)):
             if any(node not in track.held_by for track in self._commits.tracks.values()):
                 self._commits.catch_up(node)
 
     def _bind(self, cluster: ClusterState) -> BindVoter | None:
-        """A voter nobody was bound to has been seen."""
-        # A replaced identity counts as alive until it is suspect, but it has no connection.
+        """Return a `BindVoter` for the first unbound voter whose node is connected, if any."""
+        # A replaced node UUID counts as alive until it is suspected, so require a connection too.
         connected = self._membership.up | {self._env.me.node}
         at_line = {self._env.name_of(n): n for n in sorted(connected) if self._membership.alive(n)}
         for voter in cluster.voters:
@@ -645,12 +641,12 @@ class Keeper:
     def _follow_file(
         self, cluster: ClusterState, lines: tuple[Line, ...], file_digest: str
     ) -> AddVoter | RemoveVoter | HandOver | None:
-        """The first difference between the voters and clusterips, if a quorum read that file.
+        """Return the next change that makes the voters match clusterips, if enough nodes agree.
 
-        One without a line there cannot read it: a quorum of the others, if that is half of all.
-        Then one of two can go; and a file that was cut short on one of three takes no vote. Nodes
-        that were never seen do not count: whoever comes before them is not to wait for them. Nor
-        does the witness, which reads no file.
+        A quorum of the voters that the file names must have read the same file, since a removed
+        node cannot read it. The agreeing nodes must also be at least half of all bound voters. So
+        one of two voters can be removed, but a truncated file on one of three removes none. The
+        witness and voters that were never seen do not count.
         """
         wanted = {x.name: x.priority for x in lines if not x.spectator}
         present = {v.name: v.priority for v in cluster.voters}
@@ -678,7 +674,7 @@ class Keeper:
         return RemoveVoter(next(name for name in surplus if name != self._env.name))
 
     def successor(self, cluster: ClusterState, among: set[NodeId] | None = None) -> NodeId | None:
-        """The living voter (among these nodes) of the highest priority beside this node."""
+        """Return the other live voter with the highest priority, optionally from `among`."""
         others = [
             v
             for v in cluster.voters
@@ -692,5 +688,5 @@ class Keeper:
 
 
 def _known_complete(state: ArrayState) -> int:
-    """The position to announce with a release: the next writer resumes an open pass from it."""
+    """Return the position to announce when lifting ranges. The next writer resumes from there."""
     return end_sectors(state) if state.sync is None else state.sync.position_sectors

@@ -1,9 +1,9 @@
-"""The writer drops a node that stopped without a quorum, instead of having it fenced.
+"""Leave records, which spare a node from fencing after it has stopped without a quorum.
 
-A daemon that exits before its departure from an array is committed stores a leave record in its
-journal and then on the members. Because of the journal, no later daemon of that node runs the
-array in that stay (departures.py). So the writer may commit the departure, and no commit has to
-wait for the node's answer.
+A daemon that exits before its departure from an array is committed stores a leave record, first in
+its journal and then on the members. The journal's record keeps the node's later daemons from
+running the array until they join it anew (`departures.py`). So a record on a member proves that the
+node has stopped writing, and the writer may commit the departure without the node's answer.
 """
 
 from typing import TYPE_CHECKING
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from mdcluster.core.node import Node
 
 READ_AGAIN_MS = 2000
-"""The disks may come later than the hosts."""
+"""Interval between reads of the leave records, since disks may appear later than hosts."""
 
 
 class LeaveRecords:

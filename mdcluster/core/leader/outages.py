@@ -1,7 +1,7 @@
-"""When a failed superblock write fails its member (`[policy] path_retry_ms`).
+"""The rule for failing a member after a superblock write error (`[policy] path_retry_ms`).
 
-A short outage must fail no member, and neither must an outage of all storage. So a member that is
-merely unreachable goes only once the array could have done without it for the whole retry time.
+Neither a short outage nor an outage of all storage may fail a member. So an unreachable member is
+failed only after the reachable members have had all the data for the whole retry time.
 """
 
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ from mdcluster.core.rules.geometry import survives_without
 
 
 class SuperblockOutages:
-    """retry_ms: None where members have no error gates; there every failed write counts at once."""
+    """Times members' outages. Without error gates `retry_ms` is None, and errors count at once."""
 
     def __init__(self) -> None:
         self.retry_ms: int | None = None
@@ -22,17 +22,18 @@ class SuperblockOutages:
         self._since_ms = {}
 
     def is_timing(self, array: ArrayId, now_ms: int) -> bool:
-        """Whether the retry time of one of its members is running."""
+        """Return whether a member of the array is unreachable but still within its retry time."""
         since_ms = self._since_ms.get(array, {}).values()
         return any(now_ms - began_ms < (self.retry_ms or 0) for began_ms in since_ms)
 
     def due(
         self, state: ArrayState, failed: Sequence[tuple[DeviceId, str]], now_ms: int
     ) -> dict[DeviceId, Doubt]:
-        """The failures to propose after one attempt to write all superblocks."""
+        """Return the members to fail, given the errors of one attempt to write all superblocks."""
         before = self._since_ms.pop(state.uuid, {})
         codes = {device: reason_of(why).code for device, why in failed}
-        # The poll reports an overwritten member with all others: one may have to stay.
+        # Overwritten members (`Code.INVALID`) are left to the header poll. It reports them
+        # together, because one of them may have to stay in the array.
         others = [device for device, code in codes.items() if code != Code.INVALID]
         if self.retry_ms is None:
             return dict.fromkeys(others, Doubt.NONE)

@@ -1,12 +1,12 @@
-"""What a change needs from the nodes before it can be committed: which round, and its verdict.
+"""The choice of the round that precedes a commit, and the evaluation of the nodes' replies.
 
-Rules of this file: a device is used only after every node that is to use it has read the
-writer's nonce back from it; a member is added again only if it is not older than it was when it
-failed; a life runs an array only after it has opened every member, none of them older than what
-is known to be projected; an array is stopped only after every life that runs it has stopped; a
-member that one node saw failing is tried by the others first; an array gets another shape only
-while no member keeps a node waiting; a device is erased by the writer, and it is said to be only
-then.
+* A new device is used only after every node that will use it has read the writer's nonce from it.
+* A member is re-added only if its superblock is at least as new as when it failed.
+* A node runs an array only after it has opened every member and found none outdated.
+* A stop is committed only after every affected node has stopped the array.
+* When one node reports a failed member, the other nodes probe the member first.
+* An array is reshaped only while no member is blocking a node.
+* An erasure is committed only after the writer has erased the device.
 """
 
 from collections.abc import Callable
@@ -69,14 +69,14 @@ AskNodes = Callable[[ArrayId, set[Life], Done], None]
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """runners: who can run an array, once these failures of members are part of it."""
+    """The nodes that can run an array, and the member failures that the start must include."""
 
     runners: tuple[Life, ...]
     failures: tuple[FailMember, ...]
 
 
 class Preparing:
-    """Starts the round a proposal needs, and takes its result back to the commits."""
+    """Starts the round that a proposal needs, and reports the result to `Commits`."""
 
     def __init__(
         self,
@@ -94,11 +94,13 @@ class Preparing:
         self._rounds = rounds
         self._local_fault = local_fault
         self._note_missing = note_missing
-        self.commits: Commits  # set by the composer: the two know each other
-        self.degraded_wait_ms: Callable[[], int] = lambda: 0  # likewise
-        self.late_writers: Callable[[], set[Life]] = set  # likewise: see former_writers.py
+        # `Node` sets these three attributes later, because the parts refer to each other.
+        self.commits: Commits
+        self.degraded_wait_ms: Callable[[], int] = lambda: 0
+        self.late_writers: Callable[[], set[Life]] = set
         self._ties = Ties(env, rounds)
-        self._short_since: dict[ArrayId, tuple[str, int]] = {}  # the start that waits for members
+        # For each start that waits for members: its proposal ID, and when the wait began.
+        self._short_since: dict[ArrayId, tuple[str, int]] = {}
         rounds.projected_at = ledger.projected_at
         rounds.missed_stop = self._missed_stop
         rounds.awaits_readonly = self._awaits_readonly
@@ -114,7 +116,7 @@ class Preparing:
         return track is not None and self.commits.applied.missed_stop(track, life)
 
     def start(self, track: Track, ask: Ask) -> bool:
-        """Begin the round this proposal needs; False if it needs none."""
+        """Start the round that this proposal needs. Return False if it needs none."""
         newest = state_of(track)
         state = newest if isinstance(newest, ArrayState) else None
         if isinstance(ask.change, StartArray) and state is not None and state.running:
@@ -125,7 +127,7 @@ class Preparing:
         return need is not None
 
     def need(self, change: Change, state: ArrayState | None) -> tuple[Kind, set[Life]] | None:
-        """The round that a change of this state needs, and the lives that are asked in it."""
+        """Return the kind of round that the change needs and its participants, or None."""
         if isinstance(change, CreateArray | AdoptArray):
             return Kind.CLAIM, self.candidates()
         if isinstance(change, EraseDevice):
@@ -149,7 +151,8 @@ class Preparing:
             return Kind.OPEN, {self._env.me}
         if isinstance(change, SplitMember | SettleSplit) and self._running(state):
             return Kind.SPLIT, self._running(state)
-        # SettleBitmap: a node that left uncleanly acknowledges commits, but refuses this round.
+        # `SettleBitmap` needs the round because a node that left uncleanly still acknowledges
+        # commits, but refuses a reshape.
         reshapes = isinstance(
             change, SetRaidDisks | CloseRanks | SetSize | SetBitmap | SettleBitmap
         )
@@ -202,13 +205,10 @@ class Preparing:
             assert isinstance(change, FailMember)
             self._probe(track, ask, state, change, lives)
 
-    # --- who ------------------------------------------------------------------------------
+    # --- participants of rounds -----------------------------------------------------------
 
     def candidates(self) -> set[Life]:
-        """The lives that could run an array now: voters the writer hears, itself among them.
-
-        One whose connection has closed cannot be asked, though it is not silent for long yet.
-        """
+        """Return the incarnations that could run an array: connected, live, unfenced voters."""
         lives, there = {self._env.me}, self._membership
         for node, life in there.lives.items():
             heard = node in there.up and there.alive(node)
@@ -220,10 +220,10 @@ class Preparing:
         return {x for x in state.running if x not in self._membership.fenced}
 
     def _users(self, state: ArrayState) -> set[Life]:
-        """Who uses its members, or will once it is started."""
+        """Return the incarnations that run the array, or all candidates if none does."""
         return self._running(state) or self.candidates()
 
-    # --- claim ----------------------------------------------------------------------------
+    # --- claiming, erasing and searching for devices --------------------------------------
 
     def _claim(
         self, track: Track, ask: Ask, members: tuple[NewMember, ...], lives: set[Life]
@@ -249,14 +249,14 @@ class Preparing:
         self._rounds.claim(array, members, asked, ask.origin, ask.force, done, adopt)
 
     def _named_on(self, ask: Ask) -> set[Life]:
-        """Where the devices were named, whether it is to use them or not."""
+        """Return the incarnation on which the user named the devices, as a set of at most one."""
         if ask.origin in (None, self._env.me.node):
             return {self._env.me} if ask.origin else set()
         life = self._membership.lives.get(ask.origin)
         return set() if life is None else {life}
 
     def _problem(self, round_: Round) -> str:
-        """What stands against a claim, in one line, naming the nodes."""
+        """Return the first error in the round's replies, with the node's name, or ''."""
         if round_.named_on and round_.named_on not in {life.node for life in round_.replies}:
             name = self._env.name_of(round_.named_on)
             return f"lost the connection to node {name}, where the devices were named; try again"
@@ -269,7 +269,7 @@ class Preparing:
         return ""
 
     def _old_copy(self, track: Track, change: Change, round_: Round) -> str:
-        """The bitmaps tell what a member has missed since it failed, nothing of before."""
+        """Refuse to re-add an old copy of a member. The bitmaps cover only later writes."""
         if not isinstance(change, ReAddMember):
             return ""
         assert track.committed is not None and isinstance(track.committed.state, ArrayState)
@@ -295,7 +295,7 @@ class Preparing:
         self._rounds.erase(change, ask.force, self._env.me, done)
 
     def _seek(self, track: Track, change: ForgetArray, lives: set[Life]) -> None:
-        """Lost for good is what no node finds."""
+        """Let `--forget` proceed only if no node can find any member of the array."""
         about = self.commits.tracks.get(change.array)
         state = about.committed.state if about is not None and about.committed else None
         assert isinstance(state, ArrayState)
@@ -318,7 +318,7 @@ class Preparing:
 
         self._rounds.open(state.uuid, _openable(state), lives, done, only_look=True)
 
-    # --- open -----------------------------------------------------------------------------
+    # --- opening the members for a start or a join ----------------------------------------
 
     def _open(self, track: Track, ask: Ask, state: ArrayState, lives: set[Life]) -> None:
         def done(round_: Round, why: str) -> None:
@@ -339,7 +339,7 @@ class Preparing:
         self._rounds.open(state.uuid, _openable(state), lives, done)
 
     def _wait_for_members(self, ask: Ask, found: Opened) -> str:
-        """Why a start that may go on degraded after `degraded_wait_ms` does not yet."""
+        """Return why the start still waits for missing members (`degraded_wait_ms`), or ''."""
         change, now_ms = ask.change, self._env.now_ms
         if not isinstance(change, StartArray) or change.run or not change.run_after_wait:
             return ""
@@ -352,7 +352,7 @@ class Preparing:
         return f"waiting up to {self.degraded_wait_ms()} ms (degraded_wait_ms) for {missing}"
 
     def _old_copies(self, round_: Round) -> Accepted:
-        """Each with the oldest commit that any node has found on it."""
+        """Return the outdated members, each with the oldest commit version that a node saw."""
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         oldest = dict(sorted(shown, reverse=True))
         return tuple(sorted(pair for pair in oldest.items() if pair[1] < round_.projected))
@@ -364,7 +364,7 @@ class Preparing:
         force: bool,
         done: Callable[["Opened | str"], None],
     ) -> None:
-        """A dry run of a start: the members are opened everywhere, and let go again."""
+        """Dry-run a start: the nodes open the members and then close them again."""
 
         def tried(round_: Round, why: str) -> None:
             self._rounds.abandon(round_)
@@ -377,12 +377,12 @@ class Preparing:
     def _opened(
         self, change: Change, state: ArrayState, round_: Round, why: str, force: bool
     ) -> "Opened | str":
-        """Who runs the array after this round, and which members go first; or why it fails."""
+        """Turn the replies of an open round into an `Opened`, or into the reason for a refusal."""
         unlisted = _unlisted(change, state)
         found = {life: unlisted | lacks for life, lacks in self._missing(round_, force).items()}
         able = tuple(sorted(life for life, missing in found.items() if not missing))
         if able and isinstance(change, StartArray) and state.running and not state.exclusive:
-            return Opened((), ())  # the keeper lets it join between two windows of a sync
+            return Opened((), ())  # `Keeper` adds the node later, between two sync windows
         if able:
             return Opened(able, self._left_out(state, round_) if force else ())
         gone = _missing_everywhere(list(found.values())) if found else {}
@@ -409,10 +409,10 @@ class Preparing:
     def _left_out(
         self, state: ArrayState, round_: Round, first: tuple[FailMember, ...] = ()
     ) -> tuple[FailMember, ...]:
-        """Old copies, the oldest first, that the array can do without: --force takes the others."""
+        """Return failures for the outdated members that a forced start can omit, oldest first."""
         for failure in first:
             after = apply_change(state, failure, others=())
-            assert not isinstance(after, Refused)  # _failures has tried them
+            assert not isinstance(after, Refused)  # `_failures` has checked each failure
             state = after
         shown = {pair for reply in round_.replies.values() for pair in reply.found}
         failures = []
@@ -428,7 +428,7 @@ class Preparing:
         return tuple(failures)
 
     def _missing(self, round_: Round, force: bool) -> dict[Life, Missing]:
-        """What each life that could look misses of the array; nothing: it can run it."""
+        """Return the members that each node lacks, omitting nodes that replied with an error."""
         return {
             life: self._lacks(round_, reply, force)
             for life, reply in sorted(round_.replies.items())
@@ -436,7 +436,7 @@ class Preparing:
         }
 
     def _lacks(self, round_: Round, reply: Reply, force: bool) -> Missing:
-        """A member older than the known projection is missing, too, but with --force."""
+        """Return the members that a node cannot use. Outdated members count, unless `force`."""
         missing = dict(reply.missing)
         for device, stamp in reply.found:
             if stamp < round_.projected and not force:
@@ -446,10 +446,10 @@ class Preparing:
                 )
         return missing
 
-    # --- stop -----------------------------------------------------------------------------
+    # --- stop, read-only, split and reshape rounds ----------------------------------------
 
     def _if_unused(self, ask: AskNodes) -> AskNodes:
-        """Check first that the array is open nowhere, so that a refusal disturbs no node."""
+        """Precede a round with a check that the array is not open, so a refusal stops no node."""
 
         def check(array: ArrayId, lives: set[Life], done: Done) -> None:
             def checked(round_: Round, why: str) -> None:
@@ -466,7 +466,7 @@ class Preparing:
         return check
 
     def _noting_pause(self, ask: Ask) -> AskNodes:
-        """A split round, whose answers tell how long each node suspended its writes."""
+        """Return a split round that records the longest write suspension in `SettleSplit`."""
 
         def begin(array: ArrayId, lives: set[Life], done: Done) -> None:
             def answered(round_: Round, why: str) -> None:
@@ -495,14 +495,14 @@ class Preparing:
                     track, "refused", f"cannot {verb} {state.name}: {problem}"
                 )
             elif not self.commits.round_done(track, ()):
-                self._rounds.abandon(round_)  # not done after all: it goes on as before
+                self._rounds.abandon(round_)  # the change was refused, so the nodes undo the round
 
         ask(state.uuid, lives, done)
 
-    # --- probe ----------------------------------------------------------------------------
+    # --- probing a failed member ----------------------------------------------------------
 
     def _probers(self, state: ArrayState, change: FailMember) -> set[Life]:
-        """Who can tell whether it is the member or the node; if nobody can, the member goes."""
+        """Return the other nodes that should probe the member before it is failed, if any."""
         member = state.member(change.device)
         if change.seen_by is None or member is None or member.state is MemberState.FAULTY:
             return set()
@@ -543,7 +543,10 @@ class Preparing:
     def _keep_for(
         self, track: Track, state: ArrayState, referee: Life, lost: frozenset[DeviceId]
     ) -> None:
-        """The writer's side needs the member. If that side is idle, it reports no outage itself."""
+        """Refuse to fail a member that the writer's site needs as its last copy.
+
+        After `path_retry_ms`, fail the `lost` mirrors instead, which an idle site would not report.
+        """
         name = self._env.name_of(referee.node)
         if self._ties.note_tie(state.uuid) >= (self.commits.outages.retry_ms or 0):
             for device in sorted(lost):
@@ -569,9 +572,8 @@ def _unlisted(change: Change, state: ArrayState) -> Missing:
 
 
 def _former(state: ArrayState, device: DeviceId) -> Member:
-    """The member that is to be added again."""
     member = state.member(device) or state.former(device)
-    assert member is not None  # the change was checked against this state
+    assert member is not None  # the change was validated against this state
     return member
 
 
@@ -588,7 +590,7 @@ def _missing_everywhere(all_missing: list[Missing]) -> Missing:
 
 
 def _failures(state: ArrayState, gone: Missing) -> tuple[FailMember, ...]:
-    """Of all that is gone; none if the array cannot do without it."""
+    """Return a failure for each missing member, or () if the array cannot lose them all."""
     failures = tuple(FailMember(state.uuid, d, why) for d, why in sorted(gone.items()))
     for failure in failures:
         after = apply_change(state, failure, others=())

@@ -1,12 +1,12 @@
-"""When the writer re-adds members that I/O errors have failed.
+"""Automatic re-adds of members that failed with I/O errors.
 
-`[policy] re_add_after_site_loss` covers those that have a site, or were lost with a node or a site
-link; `auto_re_add` covers all. One that md has failed for a bad sector always returns, and soon:
-until then, a bad sector on its mirror has no other copy. If it does not, or fails again and again,
-it gives way to a spare.
+`[policy] auto_re_add` covers all such members. `re_add_after_site_loss` covers members that have a
+site, or were lost with a node or a site link. A member that md failed for a bad sector is always
+re-added soon, because its mirror may have bad sectors too. If that member stays away or keeps
+failing, a spare replaces it.
 
-An attempt is an ordinary ReAddMember: every node must reach the member, and the bitmaps must cover
-what it missed. The backoff is not replicated, so another writer starts with the shortest delay.
+Each attempt is an ordinary `ReAddMember`, with the usual checks. The backoff is not replicated, so
+a new writer starts with the shortest delay.
 """
 
 from dataclasses import dataclass
@@ -25,35 +25,35 @@ from mdcluster.core.rules.bad_sectors import is_expected_back
 
 BAD_SECTOR_DELAY_MS = 1000
 SPARE_WAIT_MS = 16_000
-"""The longest backoff for which a spare is kept waiting."""
+"""Once the backoff exceeds this, a spare replaces a member that failed for a bad sector."""
 RETRY_MAX_MS = 60_000
 """Longest interval between attempts while a member is unreachable."""
 DELAY_MAX_MS = 3_600_000
-"""Longest delay for a flapping member. One that works for this long no longer counts as such."""
+"""Longest delay for a flapping member. The delay resets once the member has worked this long."""
 
 
 @dataclass(slots=True)
 class _Backoff:
-    failure: Stamp  # Member.left_at, which tells one failure from the next
+    failure: Stamp  # the value of `Member.left_at`, which identifies the failure
     delay_ms: int
     retry_ms: int
-    due_ms: int | None  # None: given up
+    due_ms: int | None  # None means no further attempts
     last_faulty_ms: int
 
 
 class ReAdder:
-    """Schedules the attempts for all arrays."""
+    """Schedules the automatic re-adds of all arrays."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
         self._backoffs: dict[DeviceId, _Backoff] = {}
-        self.delay_ms: int | None = None  # before a first attempt; None: the policy is off
+        self.delay_ms: int | None = None  # delay of the first attempt; None disables the policy
         self.only_after_site_loss = False
 
     def next_attempt(
         self, state: ArrayState, *, unowned: bool = False
     ) -> ReAddMember | FailMember | None:
-        """The proposal that is due now, which then counts as attempted."""
+        """Return the proposal that is due now, if any, and count it as an attempt."""
         if state.still or not (state.running or unowned):
             return None
         now_ms = self._env.now_ms
@@ -70,7 +70,7 @@ class ReAdder:
                 return FailMember(state.uuid, member.device, "a spare replaces it")
             if backoff.due_ms is not None and now_ms >= backoff.due_ms:
                 backoff.retry_ms = min(2 * backoff.retry_ms, RETRY_MAX_MS)
-                # A hopeless attempt is made once: its refusal tells the administrator what to do.
+                # Without bitmap coverage, try only once: the refusal advises the administrator.
                 backoff.due_ms = now_ms + backoff.retry_ms if member.by_bitmap else None
                 return ReAddMember(state.uuid, member.device, "", automatic=True)
         return None

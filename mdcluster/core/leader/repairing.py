@@ -1,7 +1,7 @@
-"""When the writer repairs in the background: at bad sectors first, and after a crash.
+"""The schedule of background repairs. Bad sectors take priority over repairs after a crash.
 
 After a crash (`[resync] repair_after_crash`), one array is repaired at a time. A command that needs
-md to be idle interrupts a repair, which then waits until its proposer has had time to ask again.
+an idle md interrupts the repair, which stays off long enough for the command to be retried.
 """
 
 from mdcluster.core.env import Env
@@ -18,12 +18,10 @@ from mdcluster.core.rules.crash_repair import is_repairing, may_repair
 
 
 class RepairScheduler:
-    """Schedules the repairs of all arrays."""
-
     def __init__(self, env: Env) -> None:
         self._env = env
         self._deferred_until_ms: dict[ArrayId, int] = {}
-        self._busy_until_ms = 0  # renewed while some array is being repaired
+        self._busy_until_ms = 0  # no other crash repair starts before this time
 
     def defer(self, array: ArrayId) -> None:
         now_ms = self._env.now_ms
@@ -33,9 +31,9 @@ class RepairScheduler:
     def next_step(
         self, state: ArrayState, *, runs_here: bool, enabled: bool, stuck: bool = False
     ) -> BeginSync | StopLooking | CancelRepair | None:
-        """The proposal that is due for an array with no other change pending.
+        """Return the proposal that is due, if any. The array must have no pending change.
 
-        stuck: a recovery waits for room in the list of unreadable ranges. Only a repair makes room.
+        `stuck` means that a recovery needs a repair to make room in the list of unreadable ranges.
         """
         if state.repair_sectors is None and not state.suspect:
             return None

@@ -1,39 +1,36 @@
-"""The writer's machine for one pass (resync, recovery, bits of dead lives) over one array.
+"""The writer's state machine for one sync operation on one array.
 
-Rules of this file:
+No other node writes to a range while it is copied. Otherwise the sync could overwrite new data with
+the old data that it has just read.
 
-* Nothing is copied in a window before every other node that could write has confirmed a hold
-  that covers it; while it is copied, every announcement covers it still. It covers all that md
-  may copy: by a bitmap md starts at 0, whatever it is told, and copies what is dirty, in whole
-  chunks. So a pass begins, and begins again, at the start of the first dirty chunk; and where
-  md notes each own write as to be copied (a role is vacant, or a member recovers by the bitmap)
-  the first window begins at 0, and no window leaves out what lies before it.
-* Complete means copied and flushed, all that was planned; checkpoints and what followers are
-  told never exceed it. Nothing is left out but what the bitmap says is clean.
-* A slot is zeroed only once its bits are durable in the own slot, and before anything is
-  copied: what a later writer finds dirty is then only what was not copied yet. In a resync,
-  that may give way to a recovery which clears the own slot, only once what its bits say is
-  copied, or lies where the resync has yet to come.
-* A check copies nothing and is held all the same: what a node is just writing would differ. It
-  and a repair count what differs; neither looks at bitmaps.
-* A window with sectors that no member can supply is complete only once those are committed.
-  If the list has no room for them, only a sync that would write filler there has to wait.
-* A recovery ends while every node, this one included, holds the whole array, and the holds go
-  only when the end is applied everywhere.
-* A hold that is not confirmed by its deadline is released everywhere and tried again later; so
-  is a window that could not be copied. Every retry backs off.
+* A window is copied only after every other node that runs the array has confirmed that it suspends
+  writes there. Every later request covers the window until the copy has ended.
+* The suspended range covers everything that md may copy. With a bitmap, md starts at 0 and copies
+  whole dirty chunks, so a sync starts or restarts at the first dirty chunk. If md also marks this
+  node's new writes (`BitmapUse.notes_writes`), the windows start at 0 and leave no gaps.
+* While no node writes, md may run one window ahead (the *lead*), so that it copies during the
+  flush. md's limit cannot be lowered, so the nodes confirm the lead first, and the next step is
+  always exactly the lead. Positions obey suspended >= allowed >= copied >= complete.
+* A check suspends writes too, since a write in flight would count as a mismatch. Checks and repairs
+  ignore the bitmaps.
+* A recovery ends while all nodes, including the writer, suspend the whole array. Writes resume only
+  after every node has applied the end.
 
-At full speed the next window is announced while the present one is copied. With a speed limit
-each window is released before the pause that keeps the speed.
+No dirty range is skipped, even if another writer takes over.
 
-While no node writes, the window slides: suspended >= allowed >= copied >= complete. md may copy
-one window past the step that it reports, the *lead*, so it goes on during the flush. md's limit
-cannot be lowered: the lead is confirmed before it is given, and the next step is exactly the lead,
-whatever else is due.
+* A position is complete only when everything planned below it is copied and flushed. Checkpoints
+  and the positions sent to other nodes never exceed it.
+* A dead node's slot is zeroed only after its bits are durable in the writer's slot. Zeroing
+  precedes the copy, so a later writer finds only uncopied chunks dirty. The exception is a resync,
+  which first copies the dirty chunks below its checkpoint: a recovery may interrupt the resync and
+  clear the writer's slot.
+* A window with sectors that no member can supply is complete only once that loss is committed. If
+  the list of such sectors is full, only a sync that would write filler there has to wait.
 
-Messages: see :mod:`mdcluster.core.local.holds` for the followers' side and the serials of holds.
-Positions everywhere but in Hold and HoldAck. A SyncStopped is the last word of all steps before
-it: one that was cut short may go unanswered, none is answered later.
+A window that is not confirmed in time, or cannot be copied, is lifted and retried with backoff. At
+full speed the next window is announced during the current copy. With a speed limit, each window is
+lifted before the pause. Windows are in sync positions (see `geometry.py`), but `Hold` and `HoldAck`
+carry array sectors (see `holds.py`). After `SyncStopped`, no earlier step reports a result.
 """
 
 from collections.abc import Callable
@@ -76,32 +73,30 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.waits import Cause, Wait
 
 TRIES_MAX = 8
-"""Failures in a row after which a pass is stuck: its backoff then grows to STUCK_RETRY_MS."""
+"""Consecutive failures after which a sync is stuck, and its backoff grows to `STUCK_RETRY_MS`."""
 
 STUCK_RETRY_MS = 60_000
 
 
 class Phase(Enum):
-    """Where a pass is. Each up to CLOSING may fall back to HALTED, and begin again there."""
+    """The phase of a sync. Phases up to `CLOSING` can fall back to `HALTED` and restart."""
 
     NEW = auto()
-    BITS = auto()  # bits are being set or merged in the own slot
-    ZEROING = auto()  # the slots of dead lives, one after the other
-    RUNNING = auto()  # windows
-    HALTED = auto()  # copying is being stopped, then a pause, then BITS again
-    CLOSING = auto()  # recovery: everybody is to hold everything
-    ENDING = auto()  # the end is proposed
-    RELEASING = auto()  # it has ended; nodes that move holds alone let go, one after the other
+    BITS = auto()  # bits are being set or merged in the writer's bitmap slot
+    ZEROING = auto()  # the slots of dead incarnations are being zeroed, one at a time
+    RUNNING = auto()  # windows are being copied
+    HALTED = auto()  # the copy stops, and the sync restarts with `BITS` after a pause
+    CLOSING = auto()  # a recovery waits for all nodes to suspend the whole array
+    ENDING = auto()  # `EndSync` has been proposed
+    RELEASING = auto()  # the sync has ended, and nodes are lifting their ranges one at a time
     OVER = auto()
 
 
 class Pass:
-    """One pass, on the node that is writer of `term`, from `start_sectors` to its end.
+    """One sync operation, which the writer of `term` runs from `start_sectors` to the end.
 
-    others: the listed running lives but this one, without the fenced. start_sectors: see
-    :func:`resume_point`. merge_all: the pass was begun by another writer, whose slot may hold
-    the only copy of merged bits. moves_alone: see :class:`Announcer`. propose: takes the changes
-    to commit (retries are harmless).
+    `others` are the other unfenced incarnations that run the array. `propose` submits a change, and
+    must tolerate repeats. See `BitmapUse` for `merge_all`, and `Announcer` for `moves_alone`.
     """
 
     def __init__(
@@ -125,50 +120,50 @@ class Pass:
         self.array, self.serial, self.kind = state.uuid, sync.serial, sync.kind
         self._span = sync.span
         self._end = positions_of(state, sync.span[0])[1] if sync.span else end_sectors(state)
-        self._unreadable: Ranges = ()  # found within the span
+        self._unreadable: Ranges = ()  # the unreadable sectors found within `_span`
         self._complete = max(start_sectors, sync.position_sectors)
         self._phase = Phase.NEW
         self._bitmap = BitmapUse(state, self.kind, env.me, merge_all)
         self._dirty = self._bitmap.dirty_slots
         self._bits_from = max(self._complete, self._bitmap.resume_sectors)
         if self._dirty:
-            self._complete = 0  # they may have left bits below; only dirty ranges are copied
+            self._complete = 0  # dead nodes may have left dirty chunks below the checkpoint
         self._to_zero = list(self._dirty)
         self._bits_asked = 0
-        self._bits_set = False  # those of a resync by position, or there are none
-        # known of all below `complete`
+        self._bits_set = False  # True between marking the remaining range and merging the slots
+        # The count covers all mismatches below `_complete`.
         self._mismatched = state.mismatched_sectors if self.kind in LOOKING else 0
         self._copying: tuple[int, int] | None = None
-        self._lead_to = 0  # where the lead of this step ends; 0: it has none
+        self._lead_to = 0  # how far md may copy past the current step; 0 means not at all
         self._dense = False  # the last step ended in a dirty range
-        self._clean_to = 0  # nothing is dirty between complete and here
-        self._due_ms = 0  # no new window before
+        self._clean_to = 0  # no chunk is dirty between `_complete` and this position
+        self._due_ms = 0  # earliest time for the next window
         self._pace = Pace(env, limits, background=sync.background, optional=self.kind in LOOKING)
         self._activity = Activity()
         self._started = False
-        self._stopping = 0  # StopSync effects not yet answered
+        self._stopping = 0  # number of unanswered `StopSync` effects
         self._tries = 0
         self._hold_tries = 0
         self._problem = ""
-        self.list_is_full = False  # the last step has failed for that
+        self.list_is_full = False  # the last step failed because `unreadable` has no room
         self._reasons: set[str] = set()
         self._checkpoints = CheckpointSchedule(env, sync.position_sectors)
         self._targets = _copied_members(state)
 
     def limit(self, limits: SyncLimits) -> None:
-        """Another speed, other windows: a pause for the speed of before is over."""
+        """Apply new speed and window limits, and end any pause that the old limits caused."""
         before, self._pace.limits = self._pace.limits, limits
         if limits == replace(before, cpu_is_scarce=limits.cpu_is_scarce):
-            return  # the demand for CPU time changes too often to cut a speed limit's pause short
+            return  # `cpu_is_scarce` changes so often that it would defeat the speed limit
         if self._phase is Phase.RUNNING and self._env.now_ms < self._due_ms:
             self._due_ms = self._env.now_ms
             self._env.timers.set(self._key("go"), self._due_ms)
 
-    # --- what the composer asks ------------------------------------------------------------
+    # --- status ----------------------------------------------------------------------------
 
     @property
     def others(self) -> frozenset[Life]:
-        """The lives that this pass has hold their writes."""
+        """The other incarnations, which must suspend writes for this sync."""
         return frozenset(self._holds.others)
 
     @property
@@ -177,39 +172,38 @@ class Pass:
 
     @property
     def done(self) -> bool:
-        """The pass has ended (by its commit, or its premise is gone) or was stopped."""
+        """Whether the sync has finished, been cancelled or been stopped."""
         return self._phase is Phase.OVER
 
     @property
     def copying(self) -> bool:
-        """Whether a window is being copied right now."""
         return self._copying is not None
 
     @property
     def idle(self) -> bool:
-        """Nothing is being copied and nothing will be before `resume`: a node may join."""
+        """Whether the sync copies nothing until `resume` is called, so that a node may join."""
         resting = self._phase not in (Phase.CLOSING, Phase.ENDING)
         still = self._copying is None and not self._stopping
         return self.done or (bool(self._reasons) and resting and still)
 
     @property
     def still(self) -> bool:
-        """Nothing is being copied, and what was begun has ended."""
+        """Whether no copy and no request to stop copying is in flight."""
         return self.done or (self._copying is None and not self._stopping)
 
     def checkpoint(self) -> Checkpoint:
         return Checkpoint(self.array, self.serial, self._complete, self._mismatched)
 
     def progress(self) -> tuple[int, int]:
-        """Complete and flushed below the first, of the second, in positions (sectors)."""
+        """Return the position up to which the sync is flushed, and its end, in sectors."""
         return self._complete, self._end
 
     def report(self) -> HoldReport:
-        """What this node knows, for its own Report; hold it here after `stop` (Holds.note)."""
+        """Return the sync's progress, which `Holds.note` keeps for the next writer."""
         return HoldReport(self.array, self.serial, 0, 0, self._complete)
 
     def waiting(self) -> Wait | None:
-        """What the pass waits for; None while it simply copies."""
+        """Return the sync's `--why` record, or None while it is copying normally."""
         if self.done:
             return None
         if self._tries >= TRIES_MAX:
@@ -229,7 +223,7 @@ class Pass:
             return self._wait(Cause.HOLDS, text, ends, self._holds.awaited)
         if self._phase is Phase.RUNNING and self._env.now_ms < self._due_ms:
             if self._pace.background and not self._hold_tries:
-                return None  # nobody waits for it
+                return None  # a background repair pauses by design
             text = f"is pausing for {self._due_ms - self._env.now_ms} ms: {self._why_paused()}"
             return self._wait(Cause.PACE, text, "the pause is over")
         words = {
@@ -259,7 +253,7 @@ class Pass:
             return "nodes did not suspend writes in time"
         return "other programs need the CPU" if self._pace.yields_cpu else "speed limit"
 
-    # --- the life of a pass ------------------------------------------------------------------
+    # --- control by `Keeper`, timers and retries ---------------------------------------------
 
     def begin(self) -> None:
         assert self._phase is Phase.NEW
@@ -268,32 +262,31 @@ class Pass:
         self._set_bits()
 
     def suspend(self, why: str) -> None:
-        """Begin no new window from here on (a node joins, a failure is being committed)."""
+        """Start no new window until `resume` is called with the same reason."""
         self._reasons.add(why)
         self._advance()
 
     def resume(self, why: str) -> None:
-        """Undo `suspend` for this reason."""
         self._reasons.discard(why)
         self._advance()
 
     def cease(self) -> None:
-        """A commit is about to end it: what is being copied is given up, not waited for.
+        """Abort the current window, because a commit is about to end the sync.
 
-        It may itself wait for writes that have failed, which that very commit releases: where the
-        driver copies, for its hold (since Linux 6.7).
+        Waiting could deadlock. When the driver copies, it first suspends the range, and since Linux
+        6.7 that waits for failed writes, which only this commit unblocks.
         """
         if self._copying is not None and self._phase is Phase.RUNNING:
             self._halt(STUCK_RETRY_MS)
 
     def stop(self) -> None:
-        """This node is writer no more: copy nothing, tell nobody anything."""
+        """Stop copying and end the sync without notifying the other nodes."""
         if not self.done:
             self._stop_copying()
             self._finish()
 
     def on_state(self, state: ArrayState) -> None:
-        """A newer state, committed and applied everywhere."""
+        """Adopt a newer state that every node has applied."""
         if self.done:
             return
         if self._env.me not in state.running:
@@ -317,27 +310,27 @@ class Pass:
             self._targets = targets
             self._tries = 0
             if self._phase in (Phase.BITS, Phase.ZEROING, Phase.RUNNING, Phase.HALTED):
-                self._halt(0)  # what is copied, and where bits lie, has changed
+                self._halt(0)  # the target members or the unreadable ranges have changed
             elif self._phase is Phase.CLOSING and self._bitmap.hands_on_bits:
                 self._holds.release_whole(self._complete)
                 self._halt(0)
 
     def on_gone(self, life: Life) -> None:
-        """It is fenced, or has left in order: nobody waits for it any more."""
+        """Stop waiting for an incarnation that is fenced or has left cleanly."""
         if self._holds.gone(life):
             self._confirmed()
         self._let_go()
 
     def on_joined(self, life: Life) -> None:
-        """It runs the array now: it holds what is announced before the next step.
+        """Make a joining incarnation suspend the current window before the next step.
 
-        It may write as soon as it runs: `suspend` and wait for `idle` before the commit.
+        It may write at once, so callers must `suspend` and wait for `idle` before they commit.
         """
         if not self.done:
             self._holds.joined(life)
 
     def on_restarted(self, life: Life) -> None:
-        """Its daemon has started again and has reported: what was said to it is said once more."""
+        """Resend the current window to a daemon that has restarted."""
         if not self.done:
             self._holds.restarted(life, self._complete)
 
@@ -363,7 +356,7 @@ class Pass:
         return ("resync", self.array, what)
 
     def on_timer(self, key: TimerKey) -> None:
-        """A timer ("resync", array, what) of this array is due."""
+        """Handle a timer whose key is `("resync", array, purpose)`."""
         if self.done:
             return
         if key[2] == "hold":
@@ -384,28 +377,27 @@ class Pass:
         return min(timing.retry_min_ms << min(tries, 20), timing.retry_max_ms)
 
     def _failed(self, problem: str) -> int:
-        """Take note of a failure; returns after how many ms to try again."""
+        """Record a failure, and return the delay before the retry in ms."""
         self._problem = problem
         self._tries += 1
         if self._tries == TRIES_MAX:
             self._tell_waiting()
-        # Keep doubling: an outage of seconds must not leave the array degraded for a minute.
+        # The delay grows gradually, so that a brief outage does not delay the sync by a minute.
         doublings = min(max(self._tries - TRIES_MAX + 1, 0), 20)
         return min(self._backoff_ms(self._tries - 1) << doublings, STUCK_RETRY_MS)
 
     def _put_off(self, problem: str) -> None:
-        """What goes before any copying has failed. Nobody's writes wait until it succeeds, not even
-        those that are held since the writer before this one."""
+        """Retry a failed bitmap update later. Lift all ranges meanwhile, even a former writer's."""
         self._holds.release_whole(self._complete)
         self._env.after(self._key("go"), self._failed(problem))
 
-    # --- bits --------------------------------------------------------------------------------
+    # --- preparing the bitmaps ---------------------------------------------------------------
 
     def _set_bits(self) -> None:
         self._phase = Phase.BITS
         lo = self._bits_from = max(self._complete, self._bits_from)
         if not self._state.writes_bitmap:
-            self._start()  # md then copies by position
+            self._start()  # without a bitmap, md copies by position
         elif lo < self._end and self._bitmap.marks_all and not self._bits_set:
             self._bits_asked += 1
             self._env.emit(SetBits(self.array, self.serial, lo, self._end))
@@ -431,7 +423,7 @@ class Pass:
             return
         self._bits_set = False
         if self.kind is SyncKind.RECOVER and not self._bitmap.skips_clean:
-            self._start()  # the bits are for an absent member; this recovery copies everything
+            self._start()  # a full recovery merges the bits only for a later re-add
             return
         self._place(event.next_dirty_sectors)
         if self.kind is SyncKind.RESYNC and self._complete < self._bits_from:
@@ -440,12 +432,12 @@ class Pass:
             self._zero()
 
     def _place(self, next_dirty: int) -> None:
-        """Begin where md may copy first (the rule at the head of this file)."""
+        """Move the start position to the first sector that md may copy."""
         if self.kind is SyncKind.BITMAP:
             self._end = unequal_to_sectors(self._state)
         first_dirty = min(next_dirty, self._end)
         if self.kind is SyncKind.RESYNC:
-            first_dirty = min(self._bits_from, first_dirty)  # beyond, all is to be copied
+            first_dirty = min(self._bits_from, first_dirty)  # everything above is to be copied
         self._complete = self._clean_to = first_dirty
         if first_dirty < self._end:
             self._clean_to = chunk_start(self._state, first_dirty)
@@ -478,10 +470,10 @@ class Pass:
             self._env.emit(StartSync(self.array, self.serial, self.kind, self._complete))
         self._advance()
 
-    # --- windows -----------------------------------------------------------------------------
+    # --- copying windows ---------------------------------------------------------------------
 
     def _advance(self) -> None:
-        """Whatever comes next, as far as it may be done now."""
+        """Take the next step of a running sync, if that step is allowed now."""
         if self._phase is not Phase.RUNNING:
             return
         if self._copying is not None:
@@ -503,15 +495,18 @@ class Pass:
         if lo == hi or hi <= self._complete:
             self._announce(self._window_end(self._complete))
         elif lo < self._complete and not self._holds.confirmed:
-            self._announce(hi)  # what is complete need not wait for the laggard
+            self._announce(hi)  # lift the finished part without waiting for the slowest node
         if self._holds.confirmed:
             hi = self._holds.window[1]
             self._copy(midpoint(self._state, self._complete, hi) if self._slides else hi)
 
     @property
     def _slides(self) -> bool:
-        """Whether a step may have a lead. Not before a clean range, which is skipped instead, and
-        not in a check or repair, whose count of mismatches must end where the step ends."""
+        """Whether md may copy ahead of the current step.
+
+        It may not before a clean range, which is skipped, or in a check or repair, whose mismatch
+        count must end with the step.
+        """
         is_simple = self._dense and not self._to_zero and self.kind not in LOOKING
         return is_simple and self._pace.unhindered and not self._reasons
 
@@ -538,7 +533,7 @@ class Pass:
         self._announce_ahead(self._copying)
 
     def _announce_ahead(self, copying: tuple[int, int]) -> None:
-        """Release what is complete; at full speed announce the next window as well."""
+        """Lift the completed range. At full speed, also request the next window."""
         lo, hi = self._holds.window
         ahead = hi
         if hi == max(copying[1], self._lead_to) and self._pace.ahead and not self._reasons:
@@ -572,10 +567,10 @@ class Pass:
             self._copy(self._lead_to)
         else:
             self._advance()
-        self._checkpoint()  # last: suspended writes must not wait for its journal write
+        self._checkpoint()  # comes last, so that suspended writes do not wait for the journal
 
     def _list_unreadable(self, event: SyncReached, hi: int) -> str:
-        """Why the window has to be copied again; '' if it need not be."""
+        """Propose newly found unreadable sectors. Return why the window must be redone, or ''."""
         new = difference(event.unreadable, self._state.unreadable)
         fitting = that_fit(self._state, new)
         self.list_is_full = bool(new) and not fitting and event.position_sectors != hi
@@ -588,10 +583,10 @@ class Pass:
         return f"no member can supply sectors {in_words(new[:1])}, and {why}"
 
     def _skip(self, next_dirty_sectors: int) -> None:
-        """Leave out a clean range that reaches beyond what is announced.
+        """Skip a clean range that extends beyond the announced window.
 
-        md passes through it unheld, and what a write of this node makes dirty there meanwhile
-        it does not copy. But it does where it notes those: then the next window covers all.
+        The range needs no suspension, because md does not copy chunks that this node dirties there
+        later. With `notes_writes` md does copy them, so the next window includes the range.
         """
         resync_from = self._bits_from if self.kind is SyncKind.RESYNC else 0
         clean_to = min(next_dirty_sectors, self._end if self._bitmap.skips_clean else resync_from)
@@ -610,7 +605,7 @@ class Pass:
             self._propose(self.checkpoint())
 
     def _halt(self, delay_ms: int) -> None:
-        """Stop copying; then, after a pause, begin again at what is complete."""
+        """Stop copying, and restart from the last complete position after `delay_ms`."""
         self._phase = Phase.HALTED
         self._due_ms = self._env.now_ms + delay_ms
         self._stop_copying()
@@ -623,7 +618,7 @@ class Pass:
             self._env.emit(StopSync(self.array, self.serial))
 
     def on_sync_stopped(self, event: SyncStopped) -> None:
-        """No step of before is under way any more, answered or not."""
+        """Handle the driver's confirmation that no earlier step is copying any more."""
         if event.serial != self.serial:
             return
         self._stopping = max(self._stopping - 1, 0)
@@ -632,12 +627,12 @@ class Pass:
             self._rest()
 
     def _rest(self) -> None:
-        """Holds are given up only when nothing is being copied any more."""
+        """Lift the suspended range and schedule the restart, once all copying has stopped."""
         if not self._stopping and self._copying is None:
             self._holds.release(self._complete)
             self._env.timers.set(self._key("go"), self._due_ms)
 
-    # --- holds -------------------------------------------------------------------------------
+    # --- confirmations of suspended ranges ---------------------------------------------------
 
     def on_hold_ack(self, sender: Life, msg: HoldAck) -> None:
         if self._holds.on_ack(sender, msg):
@@ -658,7 +653,7 @@ class Pass:
             self._holds.ask_again()
 
     def _give_up_holds(self) -> None:
-        """Nobody's writes wait for a node that does not answer: let go, try again later."""
+        """Lift the range and retry later, so that a silent node does not block others' writes."""
         self._tell_waiting()
         self._due_ms = self._env.now_ms + self._backoff_ms(self._hold_tries)
         self._hold_tries += 1
@@ -668,7 +663,7 @@ class Pass:
             self._holds.release(self._complete)
         self._env.timers.set(self._key("go"), self._due_ms)
 
-    # --- the end -----------------------------------------------------------------------------
+    # --- ending the sync ---------------------------------------------------------------------
 
     def _copied_all(self) -> None:
         self._stop_copying()
@@ -681,12 +676,12 @@ class Pass:
         self._propose_end()
 
     def _close(self) -> None:
-        """Everybody holds everything, this node as well, while the members are taken in."""
+        """Suspend the whole array on all nodes, so that the recovered members can be activated."""
         self._phase = Phase.CLOSING
         self._holds.announce_whole(self._end)
 
     def _propose_end(self) -> None:
-        """Proposed again with backoff until `on_state` shows the end."""
+        """Propose `EndSync`, and keep repeating it until `on_state` sees the commit."""
         self._phase = Phase.ENDING
         slots = tuple(slot.life for slot in self._dirty)
         self._propose(EndSync(self.array, self.serial, slots, self._mismatched, self._unreadable))
@@ -698,7 +693,7 @@ def _copied_members(state: ArrayState) -> frozenset[DeviceId]:
 
 
 def _step_problem(event: SyncReached, hi: int) -> str:
-    """Why the window up to `hi` is not complete ('' if it is)."""
+    """Return why the window up to `hi` is incomplete, or '' if it is complete."""
     if event.problem:
         return event.problem
     if event.position_sectors != hi:

@@ -1,7 +1,7 @@
-"""The writer's care for sites: it records those of members, and keeps its role at the right one.
+"""Site handling on the writer: recording members' sites, and choosing the writer's site.
 
-The writer's site wins when the sites lose each other. So the role moves to the preferred site, but
-only to, and never away from, a site that has a full copy of every array.
+The writer's site continues when the sites lose contact. So the writer role moves to the preferred
+site, or away from a site that lacks data, but only to a site with a full copy of every array.
 """
 
 from typing import TYPE_CHECKING
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 LOOK_MS = 1000
 SETTLE_MS = 10_000
-"""How long another site must have been the better one before the role moves there."""
+"""How long a node at a better site must be available before the writer role moves to it."""
 
 
 class SiteKeeper:
     def __init__(self, node: "Node") -> None:
         self._node = node
-        self._member_sites: dict[DeviceId, str] = {}  # by this node's settings
+        self._member_sites: dict[DeviceId, str] = {}  # according to this node's settings
         self._due_ms = 0
-        self._better: tuple[NodeId | None, int] = None, 0  # and since when
+        self._better: tuple[NodeId | None, int] = None, 0  # a better writer, and when it was found
 
     def on_found(self, ev: SitesFound) -> None:
         self._member_sites = dict(ev.sites)
@@ -67,7 +67,8 @@ class SiteKeeper:
             wanted = set(env.sites.values()) - lacking
         if not here or here in wanted or membership.fencing:
             return None
-        # A writer that cannot run a sync would pass the role on; one with another file, back.
+        # Skip nodes that would give the role away again: a node that cannot run a pending sync, or
+        # whose clusterips differs.
         syncing = [{life.node for life in s.running} for s in states if due_sync(s) is not None]
         able = {
             life.node

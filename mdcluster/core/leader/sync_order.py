@@ -1,7 +1,8 @@
-"""Which node should be the writer when arrays on different nodes need a sync. Pure.
+"""The choice of the writer when arrays on different nodes need a sync.
 
-Only the writer copies, and only in arrays that it runs. It gives up the role for a sync that is
-more urgent than all it would interrupt, so the role never bounces. Equally urgent syncs take turns.
+Only the writer syncs, and only arrays that it runs. It transfers the role for a sync that is more
+urgent than every sync it would interrupt, so the role never bounces. Syncs of equal urgency take
+turns.
 """
 
 from collections.abc import Iterable
@@ -20,10 +21,10 @@ _URGENCY = {
     SyncKind.REPAIR: 2,
     SyncKind.RESYNC: 3,
     SyncKind.RECOVER: 4,
-    SyncKind.BITMAP: 5,  # short, and no recovery can begin before it
+    SyncKind.BITMAP: 5,  # a bitmap resync is short, and recoveries wait for it
 }
 _BACKGROUND = 1
-"""The urgency of a repair in the background."""
+"""Urgency of a background repair, which ranks below every other sync."""
 
 
 def due_sync(state: ArrayState) -> SyncKind | None:
@@ -42,7 +43,7 @@ def _urgency(state: ArrayState) -> int:
 def better_writers(
     states: Iterable[ArrayState], writer: NodeId, others: set[NodeId], *, turn_over: bool
 ) -> set[NodeId]:
-    """The best of `others` to take the role now; empty if the writer should keep it."""
+    """Return the best successors in `others`, or an empty set if the writer should stay."""
     due = [
         (rank, {life.node for life in state.running})
         for state in states

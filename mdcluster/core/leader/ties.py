@@ -1,7 +1,7 @@
-"""Which side goes on when the storage link between two sites is cut, and the hosts still talk.
+"""The tie-break for a cut storage link between two sites whose hosts are still connected.
 
-Each side then proposes to fail the other's members. The writer's side wins, as it does when the
-hosts are cut off from each other. The other side waits for its last copy until the link returns.
+Each site then proposes to fail the other's members. The writer's site wins, as it does when the
+hosts are partitioned. I/O at the other site waits until the link returns.
 """
 
 from collections.abc import Callable, Collection
@@ -13,7 +13,7 @@ from mdcluster.core.rounds import Round, Rounds
 from mdcluster.core.rules.geometry import data_sets
 
 Stranded = dict[Life, frozenset[DeviceId]]
-"""The nodes that would have no copy of some data without a member, and the mirrors they lack."""
+"""Maps each node that needs a member as its last copy to the mirrors that it cannot reach."""
 
 
 @dataclass(slots=True)
@@ -29,7 +29,7 @@ class Ties:
         self._outages: dict[ArrayId, _Outage] = {}
 
     def referee(self, lives: Collection[Life]) -> Life | None:
-        """The one that stands for the writer's side among the nodes that run an array."""
+        """Return the incarnation in `lives` that represents the writer's site, if any."""
         env = self._env
         if env.me in lives:
             return env.me
@@ -43,7 +43,7 @@ class Ties:
         lives: set[Life],
         done: Callable[[Stranded], None],
     ) -> None:
-        """Probe the member's mirrors from these nodes. Who does not answer is not stranded."""
+        """Probe the member's mirrors from these nodes. A silent node does not count as stranded."""
         groups = _mirrors(state, device)
         pending = set[DeviceId]().union(*groups)
         lacks: dict[Life, set[DeviceId]] = {life: set() for life in lives}
@@ -61,7 +61,7 @@ class Ties:
             self._rounds.probe(state.uuid, mirror, lives, lambda r, _, m=mirror: probed(m, r))  # type: ignore[misc]
 
     def note_tie(self, array: ArrayId) -> int:
-        """For how long the writer's side has been found stranded, in each of the other's tries."""
+        """Record that the writer's site is stranded, and return for how many ms it has been."""
         now_ms, timing = self._env.now_ms, self._env.timing
         gap_ms = 2 * timing.retry_max_ms
         self._outages = {a: o for a, o in self._outages.items() if now_ms - o.seen_ms <= gap_ms}
@@ -74,7 +74,7 @@ class Ties:
 
 
 def _mirrors(state: ArrayState, device: DeviceId) -> list[frozenset[DeviceId]]:
-    """For each part of the member's data, the other members in sync that have it."""
+    """Return, for each part of the member's data, the other in-sync members that have it."""
     role = next(m.role for m in state.in_sync if m.device == device)
     sets = data_sets(state.level, state.layout, state.raid_disks)
     others = [m for m in state.in_sync if m.device != device]

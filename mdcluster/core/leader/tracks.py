@@ -1,4 +1,4 @@
-"""The pipeline of one entry at the writer, as data: what waits, what is under way, who has what."""
+"""Data of a commit pipeline: queued proposals, the current stage and each node's progress."""
 
 from collections import deque
 from dataclasses import dataclass, field
@@ -22,10 +22,10 @@ from mdcluster.core.model import (
 from mdcluster.core.rules.old_copies import Accepted
 
 QUEUE_MAX = 64
-"""Proposals that may wait for one entry; a further one is refused."""
+"""Most proposals that may be queued for one entry. Further proposals are refused."""
 
 OPEN_MAX = 64
-"""Commits of one entry that may wait for their application at a time."""
+"""Most commits of one entry that may be waiting for nodes to apply them."""
 
 _T = TypeVar("_T")
 _BLOCKS_WRITES_INDEX = 16
@@ -33,13 +33,13 @@ _BLOCKS_WRITES_INDEX = 16
 
 @dataclass(slots=True)
 class Ask:
-    """A proposal at the writer. origin: the node to answer, None for the writer's own."""
+    """A proposal that the writer has received or made."""
 
     proposal: str
     change: Change
     force: bool
-    origin: NodeId | None
-    old_copies: Accepted = ()  # that a forced start has found
+    origin: NodeId | None  # the node that gets the reply; None for the writer's own proposals
+    old_copies: Accepted = ()  # the outdated members that a forced start accepts
 
 
 class Stage(StrEnum):
@@ -51,11 +51,11 @@ class Stage(StrEnum):
 
 @dataclass(slots=True)
 class Commit:
-    """A committed entry that is being applied: who must still apply it, who waits for it.
+    """A committed entry that not every node has applied yet.
 
-    removed: the devices that it takes out of the array; None if more was taken out before, by
-    what those who must apply it may not have applied. applied_ms: when the first life had applied
-    it; None: it may be one that nobody can.
+    `must` lists the incarnations that have to apply it. `removed` lists the devices that it takes
+    out of the array, or is None if they are unknown. `applied_ms` is when the first node applied
+    it. While that is None, the commit may be impossible to apply, so no deadline runs.
     """
 
     entry: Entry
@@ -66,15 +66,15 @@ class Commit:
 
     @property
     def is_mark(self) -> bool:
-        """Nothing but a new stamp: whoever has not applied it lacks nothing."""
+        """Whether the commit only advances the commit version and leaves the state unchanged."""
         return self.ask is not None and isinstance(self.ask.change, MarkMembers)
 
 
 def _with_old_argument_order(cls: type[_T]) -> type[_T]:
     """Also accept the positional arguments of version 0.2, which had no `blocks_writes`.
 
-    The type of the next argument tells the orders apart: `reproject` now, `again_ms` then. Without
-    a next argument, the value sets both flags; each only makes the writer more careful.
+    The type of the next argument tells the orders apart: it is `reproject` now, and was `again_ms`.
+    Without a next argument the value sets both flags, which only makes the writer more careful.
     """
     init, index = cls.__init__, _BLOCKS_WRITES_INDEX
 
@@ -93,43 +93,42 @@ def _with_old_argument_order(cls: type[_T]) -> type[_T]:
 @_with_old_argument_order
 @dataclass(slots=True)
 class Track:
-    """The pipeline of one entry."""
+    """The commit pipeline of one entry."""
 
     key: str
     queue: deque[Ask] = field(default_factory=deque)
     stage: Stage = Stage.IDLE
     ask: Ask | None = None
-    entry: Entry | None = None  # replicating or projecting
+    entry: Entry | None = None  # the entry being replicated or written to the superblocks
     before: ArrayState | ClusterState | None = None
     acks: set[NodeId] = field(default_factory=set)
-    committed: Entry | None = None  # newest committed in this term
-    held_by: set[NodeId] = field(default_factory=set)  # who is known to have stored that
+    committed: Entry | None = None  # the newest entry committed in this term
+    held_by: set[NodeId] = field(default_factory=set)  # the nodes known to have stored `committed`
     open: list[Commit] = field(default_factory=list)
-    leaving: list[Ask] = field(default_factory=list)  # more who wait for the array to be forgotten
+    leaving: list[Ask] = field(default_factory=list)  # answered when the array is forgotten
     applied_by: dict[Life, Stamp] = field(default_factory=dict)
     problems: dict[Life, str] = field(default_factory=dict)
-    under_way: dict[Life, Stamp] = field(
-        default_factory=dict
-    )  # what it was at when it last said so
-    at_it_ms: dict[Life, int] = field(default_factory=dict)  # when that was
+    under_way: dict[Life, Stamp] = field(default_factory=dict)  # the commit each node is applying
+    at_it_ms: dict[Life, int] = field(default_factory=dict)  # time of each node's progress report
     released: Stamp = ZERO
-    blocks_writes: bool = False  # some node may suspend writes until all of `open` is released
+    blocks_writes: bool = False  # a node may suspend writes until all open commits are applied
     reproject: bool = False
-    again_ms: int = 0  # present backoff of failed superblocks
+    again_ms: int = 0  # current backoff for retrying failed superblock writes
     writing: bool = False  # superblocks are being written
-    refused: str = ""  # why this node may write none
-    wait_ms: int = 0  # present backoff
-    failed_at: dict[DeviceId, Stamp] = field(default_factory=dict)  # failures of this term
-    sent: dict[Life, Stamp] = field(default_factory=dict)  # the newest that each was told to apply
+    refused: str = ""  # the reason why the superblock writes are stalled
+    wait_ms: int = 0  # current backoff for resending messages
+    # For each member that failed in this term, the commit that failed it.
+    failed_at: dict[DeviceId, Stamp] = field(default_factory=dict)
+    sent: dict[Life, Stamp] = field(default_factory=dict)  # the newest commit sent to each node
     departed: dict[Life, LeaveRecord] = field(default_factory=dict)
-    unwritten: tuple[tuple[DeviceId, str], ...] = ()  # superblocks, at the last attempt, and why
+    unwritten: tuple[tuple[DeviceId, str], ...] = ()  # errors of the latest superblock writes
 
     def awaits(self, life: Life, state: ArrayState) -> bool:
-        """Whether a life that this state lists has to apply the commits."""
+        """Return False if a leave record shows that the incarnation has stopped the array."""
         return life not in self.departed or not self.departed[life].is_about(state)
 
     def unaware_of(self, life: Life) -> tuple[DeviceId, ...]:
-        """The failed members that the life cannot have stopped writing to."""
+        """Return the failed members whose failure was never sent to the incarnation."""
         sent = self.sent.get(life, ZERO)
         return tuple(sorted(device for device, at in self.failed_at.items() if at > sent))
 
@@ -143,5 +142,5 @@ class Track:
 
     @property
     def is_told(self) -> bool:
-        """Whether the newest commit was sent to all, and none follows yet: a round may fail."""
+        """Whether the newest commit has been sent to all nodes and no later commit is in flight."""
         return self.committed is not None and self.stage in (Stage.IDLE, Stage.ROUND)

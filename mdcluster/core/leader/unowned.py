@@ -1,4 +1,4 @@
-"""When the writer starts and stops an exclusive array that has no owner (rules/unowned.py)."""
+"""The schedule for syncing exclusive arrays that have no owner (see `rules/unowned.py`)."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -9,7 +9,7 @@ from mdcluster.core.model import ArrayId, ArrayState, StartArray, StopArray
 from mdcluster.core.rules.unowned import is_sync_due
 
 START_DELAY_MS: Final = 5000
-"""Lets a move or a failover finish first. It doubles with each start that leaves a sync due."""
+"""Delay that lets a migration or failover finish first. It doubles after each unfinished sync."""
 START_DELAY_MAX_MS: Final = 160_000
 
 
@@ -21,7 +21,7 @@ class _Schedule:
 
 
 class UnownedSyncs:
-    """Schedules the syncs of all such arrays."""
+    """Starts and stops exclusive arrays without an owner, so that their syncs can run."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -29,7 +29,7 @@ class UnownedSyncs:
         self._schedules: dict[ArrayId, _Schedule] = {}
 
     def give_way(self, array: ArrayId) -> None:
-        """Stop the array, and keep it stopped until the command has been asked for again."""
+        """Have the array stopped, and keep it stopped long enough for a command to be retried."""
         until_ms = self._env.now_ms + max(self.delay_ms, 2 * self._env.timing.retry_max_ms)
         self._schedules[array] = _Schedule(until_ms, self.delay_ms, stop=True)
 
@@ -37,7 +37,7 @@ class UnownedSyncs:
         self._schedules.pop(array, None)
 
     def next_step(self, state: ArrayState, level: int) -> StartArray | StopArray | None:
-        """The proposal that is due for an array with no other change pending."""
+        """Return the start or stop that is due, if any. The array must have no pending change."""
         array, now_ms = state.uuid, self._env.now_ms
         schedule = self._schedules.get(array)
         if state.sync_only:

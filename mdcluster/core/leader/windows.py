@@ -1,4 +1,4 @@
-"""The arithmetic of resync windows: how large, up to where, how often. No effects."""
+"""The size, alignment and pace of sync windows."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -11,33 +11,33 @@ from mdcluster.core.model import LOOKING, ArrayState, SyncLimits
 from mdcluster.core.rules.geometry import chunk_grain, end_sectors
 
 _ALIGN_SECTORS = 128
-"""64 KiB: md copies so much at a time (RESYNC_BLOCK_SIZE of drivers/md/raid1-10.c)."""
+"""md copies 64 KiB at a time (`RESYNC_BLOCK_SIZE` in drivers/md/raid1-10.c)."""
 _SMALL_CHUNK_SECTORS = 2048
 
 
 TRIAL_EVERY = 4
 TRIALS_MIN = 5
-"""Before they count for anything."""
+"""Number of trial windows needed before the estimate of a window's fixed cost is used."""
 TRIALS_KEPT = 31
 
 IDLE_TARGETS = 20
-"""While no node writes, a range may stay suspended for this many times hold_target_ms."""
+"""While no node writes, a range may stay suspended for this multiple of `hold_target_ms`."""
 IDLE_GROWTH = 8
-"""The most that one idle window exceeds the amount that the speed was measured on."""
+"""While no node writes, a window may be up to this multiple of the amount last copied."""
 SPARSE_SECTORS = 16 * 2048
-"""A mostly clean window counts as this large at most: the next one may be dirty throughout."""
+"""Largest size credited to a mostly clean window, since the next window may be fully dirty."""
 LIMITED_WINDOW_MS = 250
-"""With a speed limit, a window covers about this much time: a larger one gains no speed."""
+"""Approximate duration of a window under a speed limit. Larger windows gain no speed."""
 BUSY_PAUSE_FACTOR = 4
-"""While applications write, a background pass pauses so many times as long as a window took."""
+"""While applications write, a background sync pauses for this multiple of a window's duration."""
 PAUSE_MAX_MS = 5_000
 
 
 def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sectors: int) -> int:
-    """Where a window of about this size that begins at `lo` ends.
+    """Return the aligned end of a window of about `size_sectors` that starts at `lo_sectors`.
 
-    At the end of a chunk of the bitmap if those are small and fit `max`, else of a chunk of
-    the array (md takes no other sync_max); at the end of the array at the latest.
+    The end is aligned to bitmap chunks if they are small and fit `max_sectors`. Otherwise it is
+    aligned to array chunks, as md requires for `sync_max`.
     """
     grain = chunk_grain(state)
     if grain > min(max_sectors, _SMALL_CHUNK_SECTORS):
@@ -49,7 +49,7 @@ def window_end(state: ArrayState, lo_sectors: int, size_sectors: int, max_sector
 
 
 def midpoint(state: ArrayState, lo_sectors: int, hi_sectors: int) -> int:
-    """Where a window can be divided into two; `hi` if it is too small."""
+    """Return an aligned position that halves the window, or `hi_sectors` if it is too small."""
     half = (hi_sectors - lo_sectors) // 2
     return min(window_end(state, lo_sectors, half, half), hi_sectors)
 
@@ -57,10 +57,10 @@ def midpoint(state: ArrayState, lo_sectors: int, hi_sectors: int) -> int:
 def adapted(
     size_sectors: int, window_sectors: int, held_ms: int, target_ms: int, limits: SyncLimits
 ) -> int:
-    """The size of the next windows, after one of `window_sectors` was held for `held_ms`.
+    """Return the next window size, given that `window_sectors` were suspended for `held_ms`.
 
-    Proportional, at most half or a quarter more at once; a window that happened to be short
-    (the end of the array, a clean range) does not let the next ones grow.
+    The size moves towards `target_ms`, by at most -50% or +25% per step. An unusually short window,
+    such as at the end of the array, does not increase the size.
     """
     ideal = window_sectors * target_ms // max(held_ms, 1)
     bounded = max(size_sectors // 2, min(ideal, size_sectors * 5 // 4))
@@ -70,24 +70,22 @@ def adapted(
 
 
 def pace_ms(window_sectors: int, speed_max_kib: int) -> int:
-    """How long a window of this size has to last so that the speed is kept; 0: no limit."""
+    """Return the shortest time in which a window stays within the speed limit, or 0 if none."""
     return window_sectors * 500 // speed_max_kib if speed_max_kib else 0
 
 
 class Pace:
-    """How large the windows of a pass are, as measured, and when the next one is due.
+    """Chooses the size and start time of each sync window from measured durations.
 
-    A window costs something however small it is: messages both ways, the writes in flight that
-    each node drains, the flush. Where that takes most of hold_target_ms, shorter windows would hold
-    writes hardly shorter and copy next to nothing; then half of a hold is for the copying. What is
-    fixed is found by trials, for disks are busier now and then: each fourth window is half or twice
-    as large as the one before it, and the median counts of what such pairs tell.
+    Every window has a fixed cost: the messages, draining the writes in flight, and the flush. If
+    that cost takes most of `hold_target_ms`, smaller windows would copy little and barely shorten
+    the suspension. The target is then raised so that half of it is spent copying. To measure the
+    cost, every fourth window is a trial of half or twice the size. The median of the results is
+    used, because disk load varies. While no node writes (`idle`), windows are much larger.
 
-    While no node writes (`idle`), windows are much larger, so that this cost no longer matters.
-
-    A `background` pass leaves the disks to applications most of the time, and half of it even while
-    no node writes: reads are not counted. An `optional` pass restores no redundancy, so it pauses
-    in the same way while the writer's CPU time is scarce.
+    A `background` sync leaves the disks to applications most of the time. Since reads are not
+    detected, it pauses half of the time even while no node writes. An `optional` sync restores no
+    redundancy, so it also pauses while the writer's host is short of CPU time.
     """
 
     def __init__(
@@ -98,12 +96,12 @@ class Pace:
         self.size_sectors = limits.window_start_sectors
         self.idle = False
         self._idle_sectors = 0
-        self._held_since_ms: dict[int, int] = {}  # window end -> when it was announced
+        self._held_since_ms: dict[int, int] = {}  # window end -> time of its announcement
         self._copied_since_ms = 0
-        self._done_ms = 0  # the last window was
-        self._windows = 0  # that are done
-        self._trials: set[int] = set()  # their ends
-        self._before = (0, 0)  # the last window that was no trial: sectors, ms that it took
+        self._done_ms = 0  # when the last window was completed
+        self._windows = 0  # number of completed windows
+        self._trials: set[int] = set()  # end positions of the trial windows
+        self._before = (0, 0)  # sectors and duration in ms of the last regular window
         self._fixed_ms: deque[int] = deque(maxlen=TRIALS_KEPT)
 
     @property
@@ -112,12 +110,12 @@ class Pace:
 
     @property
     def ahead(self) -> bool:
-        """Whether the next window is announced while one is copied: at full speed only."""
+        """Whether the sync runs at full speed, and so announces one window ahead."""
         return not (self.limits.speed_max_kib or self.background or self.yields_cpu)
 
     @property
     def unhindered(self) -> bool:
-        """Full speed while no node writes: windows are large, and they slide."""
+        """Whether the sync runs at full speed while no node writes, which allows large windows."""
         return self.idle and self.ahead
 
     @property
@@ -125,7 +123,6 @@ class Pace:
         return self._windows % TRIAL_EVERY == TRIAL_EVERY - 1
 
     def window_end(self, state: ArrayState, lo_sectors: int) -> int:
-        """Where the next window ends, if it begins at `lo`."""
         size, limits = self.size_sectors, self._bounds()
         size = min(size, limits.window_max_sectors)
         if self.unhindered:
@@ -150,11 +147,10 @@ class Pace:
         self._held_since_ms = {**open_ends, hi: since_ms}
 
     def begins(self) -> None:
-        """A window is being copied from now on."""
         self._copied_since_ms = self._env.now_ms
 
     def copied(self, lo: int, hi: int, dirty_sectors: int | None = None) -> int:
-        """The window is done; returns when (ms) the next one is due, for the speed limit."""
+        """Record a completed window, and return the earliest time in ms for the next window."""
         now_ms, sectors = self._env.now_ms, hi - lo
         dirty = sectors if dirty_sectors is None else min(dirty_sectors, sectors)
         sectors = min(sectors, max(dirty, SPARSE_SECTORS))
@@ -179,33 +175,33 @@ class Pace:
         return max(due_ms, now_ms + pause_ms)
 
     def _idle_window_ms(self) -> int:
-        """A third of the time that a range is suspended: it is announced two windows ahead."""
+        """Return the target duration of an idle window. A range is suspended for three windows."""
         timing = self._env.timing
         return min(IDLE_TARGETS * timing.hold_target_ms // 3, timing.hold_deadline_ms // 4)
 
     def _compare(self, sectors: int, took_ms: int) -> None:
-        """What a window of no size would take, by this one and the one before."""
+        """Estimate a window's fixed cost from this trial and the last regular window."""
         others, their_ms = self._before
         if others and sectors != others:
             self._fixed_ms.append((took_ms * others - their_ms * sectors) // (others - sectors))
 
     def _target_ms(self) -> int:
-        """How long the next windows are meant to be held."""
+        """Return the target time for which a window stays suspended."""
         timing = self._env.timing
         if len(self._fixed_ms) < TRIALS_MIN:
             return timing.hold_target_ms
         worth_ms = 2 * int(median(self._fixed_ms))
         if self.ahead:
-            worth_ms *= 2  # held while the window before is copied as well
+            worth_ms *= 2  # a window is also suspended while its predecessor is copied
         return max(timing.hold_target_ms, min(worth_ms, timing.hold_deadline_ms // 2))
 
 
 def resume_point(state: ArrayState, reports: Iterable[HoldReport]) -> int:
-    """Where a new writer goes on: the highest position that anybody knows to be complete.
+    """Return the position from which a new writer resumes the sync.
 
-    That is the committed checkpoint, or what the writer before told any node of the same
-    pass (it tells so only after all before it was copied and flushed). A check or a repair goes
-    on at its checkpoint: what was found behind it, nobody was told.
+    That is the checkpoint, or any higher position that a former writer announced, since it
+    announced only flushed positions. A check or repair resumes at its checkpoint, because later
+    mismatches were not recorded.
     """
     sync = state.sync
     if sync is None:

@@ -1,9 +1,9 @@
-"""The writer role moves to a node that can put a member's failure on disk.
+"""Transfer of the writer role to a node that can record a member's failure on disk.
 
 Until a surviving member's superblock shows the failure, the failed member looks current, and would
-win if the cluster were rebuilt from the disks. So no node is told of the failure before that, and
-the role moves to a node that can reach a survivor. If none can, the commit gives way to the next
-request: writes that wait have to fail, or the array is to be stopped.
+be used if the cluster were rebuilt from the disks. So nodes get the commit only after that write,
+and the role moves to a node that can reach a survivor. If no node can, the commit waits only until
+the next request arrives, which may need to fail the blocked writes or stop the array.
 """
 
 from collections.abc import Callable, Collection
@@ -17,14 +17,14 @@ from mdcluster.core.rounds import Round, Rounds
 
 
 def is_unrecorded(state: ArrayState, written: Collection[DeviceId], projected: Stamp) -> bool:
-    """Whether a member has failed since all superblocks were last written, and no survivor was."""
+    """Return whether a member's failure is missing from the superblocks of all in-sync members."""
     failed = (m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY)
     recorded = any(member.device in written for member in state.in_sync)
     return not recorded and any(member.left_at >= projected for member in failed)
 
 
 def awaits_path(track: Track, state: ArrayState, ev: SuperblocksWritten) -> bool:
-    """Whether the commit of an unrecorded failure waits for a survivor to become reachable."""
+    """Return whether an unrecorded failure should wait for a survivor to become reachable."""
     away = {device for device, why in ev.failed if reason_of(why).code == Code.UNAVAILABLE}
     may_return = any(member.device in away for member in state.in_sync)
     is_new = ev.stamp in track.failed_at.values()
@@ -37,7 +37,7 @@ class WritePaths:
         self._rounds = rounds
         self._transfer = transfer
         self._probing: set[ArrayId] = set()
-        self._no_better: dict[ArrayId, Stamp] = {}  # the commit for which a probe has found that
+        self._no_better: dict[ArrayId, Stamp] = {}  # commits whose probe found no better writer
 
     def end_term(self) -> None:
         self._probing, self._no_better = set(), {}
@@ -45,7 +45,7 @@ class WritePaths:
     def seek(
         self, state: ArrayState, stamp: Stamp, others: set[Life], retry: Callable[[], None]
     ) -> bool:
-        """Whether the commit has to wait. others: the answering nodes that run the array."""
+        """Probe for a better writer among `others`. Return whether the commit has to wait."""
         array, me = state.uuid, self._env.me
         if not others or self._no_better.pop(array, None) == stamp:
             return False
