@@ -1,1 +1,1 @@
-"""Pure functions: a state and a change give a new state, or a refusal."""
+"""Pure functions that compute a new state, or a refusal, from a state and a change."""

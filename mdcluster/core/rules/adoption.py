@@ -1,8 +1,8 @@
-"""How an array comes from plain md, and goes back to it. Pure.
+"""Converting a plain md array to a cluster array and back: `--adopt` and `--release`.
 
-Rules of this file: what is adopted is a whole, consistent array that nobody runs; only an array
-whose copies are known to be equal is released, since a plain superblock cannot say which chunks
-are not; a released array only waits to be forgotten (docs/adr/0007).
+Only a consistent array that no node runs is adopted. An array is released only if its copies are
+known to be equal, since a plain superblock cannot list the chunks that differ. A released array
+only waits to be forgotten (docs/adr/0007).
 """
 
 from collections.abc import Iterable
@@ -29,14 +29,14 @@ from mdcluster.core.rules.policy import Policy, policy_of
 from mdcluster.core.rules.statecheck import validate
 
 EVENTS_MAX = 1 << 63
-"""An adopted array's events leave this cluster as many terms as it can ever use."""
+"""Limit on an adopted array's event count, which leaves enough terms for future elections."""
 
 IMPORTED_SLOT = Slot(0, Life(NodeId("md-cluster"), "adopted"), dirty=True)
-"""Takes the dirty bits of all md-cluster nodes; resynced like the slot of a crashed node."""
+"""The slot for the dirty bits of all md-cluster nodes. It is resynced like a crashed node's."""
 
 
 def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
-    """Why this plain array cannot become one of the cluster's ('' if it can)."""
+    """Return why the plain array cannot be adopted, or ''."""
     state, known = change.state, tuple(others)
     problems = validate(state)
     if problems or state.uuid != change.array or len(change.paths) != len(state.members):
@@ -74,13 +74,13 @@ def adoption_problem(change: AdoptArray, others: Iterable[ArrayState]) -> str:
 
 
 def release(state: ArrayState, force: bool) -> ArrayState | str:
-    """The state of the array given back, or why it cannot be; force: though it is degraded."""
+    """Return the released state or a refusal. `force` allows missing members or lost sectors."""
     if state.released:
         return state
     refused = f"cannot release {state.name}"
     due = needs_sync(state)
     if due is SyncKind.BITMAP and not redundant(state):
-        # The bits are kept only for members that may come back, but a recovery may follow them.
+        # With one copy the dirty slots need no resync, but they may hide a pending recovery.
         due = needs_sync(replace(state, slots=()))
     going = state.sync is not None and state.sync.kind not in LOOKING
     if due is not None or going:
@@ -90,7 +90,7 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
             f"{refused}: its members may differ until the pending sync ({kind}) finishes",
             until_synced(state),
         )
-    doubts: dict[str, str] = {}  # --force overrules them all, so the refusal names them all
+    doubts: dict[str, str] = {}  # `--force` overrides every objection, so the refusal lists all
     if state.degraded:
         missing = f"it is degraded, {state.degraded} of {state.raid_disks} members are missing"
         doubts[missing] = restore_mirror(state)
@@ -119,7 +119,7 @@ def release(state: ArrayState, force: bool) -> ArrayState | str:
 
 
 def release_refusal(state: ArrayState, change: ArrayChange) -> str:
-    """Why a change of a released array is refused ('' if it is not released, or can be made)."""
+    """Return a refusal if the array is released and the change is not allowed then, else ''."""
     if not state.released or Policy.ALLOWED_IF_RELEASED in policy_of(change):
         return ""
     return f"{state.name} is being released; see mdcadm --why"

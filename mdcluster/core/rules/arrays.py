@@ -1,24 +1,17 @@
-"""The state of an array under changes: change -> new state, or why not. Pure.
+"""State transitions of an array: each change gives a new state or a refusal.
 
-Rules of this file:
-
-* A change is applied whole or refused whole; the same change again does no harm: what is
-  already so returns the very same state.
-* The last copy in sync of any data never goes.
-* A spare takes a vacant role at once, as RECOVERING, in the change that made it vacant, or
-  that ends the BITMAP pass it had to wait for.
-* No member starts RECOVERING during a BITMAP pass, which is short: bits of dead lives may then
-  stand in the writer's slot alone, and md clears that where it recovers a member. For the same
-  reason it is completed before an array is still: nobody would know of them afterwards.
-* An array that is paused or read-only is still: what runs ends where it is, nothing begins, and
-  spares wait. A checkpoint stays on record (`resync_sectors`, `recovery_sectors`, dirty slots), so
-  that what is due begins there when it is still no more. Stopped, an array is read-only no longer.
-* `Member.by_bitmap` of a FAULTY member says that the bitmaps still tell all it has missed, so
-  that it may be re-added by them, also once it was removed (`removed`, the latest of them).
-  re_add.py says for how long. The bitmaps tell nothing of what was written before it failed:
-  `Member.left_at` is by what an old copy of it is known. A slot of a life that stopped in order is
-  kept, as dirty, while a member depends on its bits; it then belongs to a life of its own name,
-  which never runs again.
+* A change is atomic and idempotent. A change without effect returns the same state object.
+* The last in-sync copy of any data is never failed or removed.
+* A spare starts recovering in the commit that vacates a role, or that ends a bitmap resync.
+* No recovery starts during a bitmap resync. The dead nodes' bits may then exist only in the
+  writer's slot, which md clears as it recovers. A pause and `--readonly` also wait for that resync,
+  because the state does not record where the bits are.
+* In a paused or read-only array (`still`), no sync runs and spares wait. The checkpoint is kept, so
+  the sync resumes there. A stop clears the read-only flag.
+* `Member.by_bitmap` on a faulty or removed member means that the bitmaps cover every write that it
+  has missed since its failure (see `re_add.py`). `Member.left_at` detects older copies of it.
+* While a member depends on the bitmaps, the slot of a cleanly stopped node is kept as dirty. The
+  slot moves to a placeholder incarnation, so that the node can join again.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -120,13 +113,13 @@ from mdcluster.core.rules.statecheck import NUMBERS_MAX, SLOTS_MAX, validate
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A change that cannot be made; the sentence names array and device, and what to do."""
+    """The refusal of a change. `why` is the message for the user."""
 
     why: str
 
 
 INVALID = "internal error: the change would produce an invalid state (please report this)"
-"""Rather than end the writer, and the next one, by whoever asks: no change is to come this far."""
+"""Refusal for a bug in the rules. An exception would crash each writer that gets the retry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,13 +142,12 @@ def apply_change(
     now_s: int = 0,
     level: int = LEVEL,
 ) -> ArrayState | Refused:
-    """The state after the change, the same object if it changes nothing, or a refusal.
+    """Return the new state, the same object if nothing changes, or a refusal.
 
-    others: all other arrays of the cluster (names and devices are unique over them).
-    runners: the lives that have prepared (CreateArray, StartArray): they run it from now on.
-    projected: every good member shows a commit at least this new.
-    now_s: seconds since the epoch, for `updated_s`.
-    level: the cluster's feature level, which the new state must not exceed.
+    `others` are the cluster's other arrays, across which names and devices must be unique.
+    `runners` are the incarnations that have prepared to run a new or starting array. Every good
+    member's superblock is at least at version `projected`. `now_s` is the Unix time for
+    `updated_s`. `level` is the cluster's feature level, which the new state must not exceed.
     """
     context = _Context(tuple(others), runners, force, projected, level)
     result: ArrayState | str
@@ -173,7 +165,8 @@ def apply_change(
         result = Reason(Code.BUSY, f"{state.name} is being synced without an owner; try again")
     else:
         refusal = snapshots.snapshot_refusal(state, change, force)
-        interrupts = Policy.NEEDS_IDLE in policy_of(change)  # a dry run does not wait for that
+        # Dry runs need this. A real proposal has already waited for the repair's interruption.
+        interrupts = Policy.NEEDS_IDLE in policy_of(change)
         idle = crash_repair.interrupt_repair(state) if interrupts else state
         result = refusal or _HANDLERS[type(change)](idle, change, context)
     if isinstance(result, str):
@@ -186,7 +179,7 @@ def apply_change(
     return replace(result, updated_s=now_s) if now_s else result
 
 
-# --- create, start, stop ---------------------------------------------------------------------
+# --- creating, starting and stopping ---------------------------------------------------------
 
 
 def _create(state: ArrayState | None, change: CreateArray, context: _Context) -> ArrayState | str:
@@ -215,7 +208,7 @@ def _start(state: ArrayState, change: StartArray, context: _Context) -> ArraySta
     if change.readonly and not state.readonly:
         started = replace(started, readonly=True)
     if context.force and not state.running:
-        # An old copy may be taken. It lacks bits, and data that recovering members already have.
+        # A forced start may use an old copy, which lacks bits and data that other members have.
         started = _without_bits(_restart_recoveries(started))
         if shares_last_copy(started):
             started = _resync_all(started)
@@ -254,7 +247,7 @@ def _raise_block_size(state: ArrayState, change: RaiseBlockSize, context: _Conte
     return replace(state, block_bytes=change.block_bytes) if larger else state
 
 
-# --- still ---------------------------------------------------------------------------------------
+# --- read-only and paused arrays -----------------------------------------------------------------
 
 _BITS_FIRST = "a bitmap resync is running after a node failure; try again when it is done"
 
@@ -292,11 +285,11 @@ def _set_paused(state: ArrayState, change: SetPaused, context: _Context) -> Arra
     return replace(state, paused_s=max(change.now_s, 1) if change.on else 0)
 
 
-# --- who runs it -------------------------------------------------------------------------------
+# --- running nodes and their bitmap slots ------------------------------------------------------
 
 
 def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
-    """With these lives, as far as there are bitmap slots; or why not, if for none of them."""
+    """Add as many of `lives` as there are free bitmap slots. Refuse only if none can join."""
     new = [life for life in lives if life not in state.running]
     if new and state.active and not free_slots(state):
         state = _without_kept_slots(state)
@@ -313,7 +306,7 @@ def _with_runners(state: ArrayState, lives: Iterable[Life]) -> ArrayState | str:
 
 
 def _with_runner(state: ArrayState, life: Life) -> ArrayState | str:
-    """With a bitmap slot for this life: the lowest free index."""
+    """Add the incarnation to `running`, and give it the lowest free bitmap slot."""
     if not state.is_started_on(life.node):
         return f"{state.name}: {life.node} cannot join a stopped array"
     if state.slot_of(life) is not None and state.running:
@@ -339,31 +332,30 @@ def _slots_max(state: ArrayState) -> int:
 
 
 def free_slots(state: ArrayState) -> list[int]:
-    """Bitmap slots that neither a life has that runs the array, nor what one has left behind."""
+    """Return the bitmap slots that are not in use, dirty or reserved for a re-add."""
     used = {*state.kept_slots, *(slot.index for slot in state.slots)}
     return [index for index in range(_slots_max(state)) if index not in used]
 
 
 def _without_kept_slots(state: ArrayState) -> ArrayState:
-    """Members that are away give way to a node: they come back by a full recovery."""
+    """Free the slots that are reserved for re-adds. Absent members then need a full recovery."""
     recovering = any(m.by_bitmap and m.state is MemberState.RECOVERING for m in state.members)
     return state if recovering or not state.kept_slots else _without_bits(state)
 
 
 def _without_slots(state: ArrayState) -> ArrayState:
-    """Dead lives have left bits in all of them, and only who runs the array could resync those: so
-    all of it is resynced instead of what the bits tell, and members recover from the beginning."""
+    """Replace all dirty slots with a full resync, so that a joining node can get a slot."""
     return _resync_all(replace(state, slots=()))
 
 
 def _resync_all(state: ArrayState) -> ArrayState:
-    """Members may differ anywhere, including what a resync or a recovery has copied so far."""
+    """Schedule a full resync and restart all recoveries, because members may differ anywhere."""
     resync = 0 if redundant(state) else None
     return _without_bits(replace(_restart_recoveries(state), sync=None, resync_sectors=resync))
 
 
 def _restart_recoveries(state: ArrayState) -> ArrayState:
-    """Every recovering member gets a full recovery, from the start."""
+    """Give every recovering member a full recovery from sector 0."""
     members = tuple(
         replace(m, by_bitmap=False, recovery_sectors=0) if m.state is MemberState.RECOVERING else m
         for m in state.members
@@ -377,16 +369,16 @@ def _leave(state: ArrayState, change: LeaveRunner, context: _Context) -> ArraySt
 
 
 def _runs(state: ArrayState, change: LeaveRunner | EndLife) -> bool:
-    """Whether the life runs it, and in the very stay that is meant."""
+    """Return whether the incarnation runs the array and has not rejoined since `change.stay`."""
     slot = state.slot_of(change.life)
     meant = not change.stay or (slot is not None and slot.stay == change.stay)
     return change.life in state.running and meant
 
 
 def _without_runner(state: ArrayState, life: Life) -> ArrayState:
-    """The life has stopped in order: its bits go with it, unless a member depends on them.
+    """Remove a cleanly stopped incarnation, and free its slot unless the bits are still needed.
 
-    Or a pass does: its writer has zeroed the slots of dead lives, and may be this one.
+    A re-add may need them. So may a running sync, if this node has merged dead nodes' slots.
     """
     merged = state.sync is not None and any(slot.dirty for slot in state.slots)
     keep = merged or any(member.by_bitmap for member in (*state.members, *state.removed))
@@ -397,13 +389,13 @@ def _without_runner(state: ArrayState, life: Life) -> ArrayState:
         elif keep:
             slots.append(_of_former(slot))
     stopped = replace(state, slots=tuple(slots), running=_less(state.running, life))
-    # A box that lost its cache has bits of this life that were cleared on the other members.
+    # A disk enclosure that lost its write cache may still have bits that other members cleared.
     lost = any(m.by_bitmap and m.io_error for m in (*state.members, *state.removed))
     return _keep_slots(stopped) if lost else stopped
 
 
 def _of_former(slot: Slot) -> Slot:
-    """Bits that their life left behind, though it goes on: as of one that never runs again."""
+    """Mark the slot dirty and move it to a placeholder incarnation, so its owner can rejoin."""
     former = Life(slot.life.node, f"{slot.life.boot_id}~{slot.index}")
     return replace(slot, life=former, dirty=True)
 
@@ -416,19 +408,19 @@ def _end_life(state: ArrayState, change: EndLife, context: _Context) -> ArraySta
     slots = tuple(replace(s, dirty=True) if s.life == change.life else s for s in state.slots)
     ended = replace(state, slots=slots, running=_less(state.running, change.life))
     if state.sync is not None and state.sync.kind is SyncKind.RECOVER:
-        ended = replace(ended, sync=None)  # what the life was writing comes first
-    if awaits_re_add(state):  # the node may not have applied that failure, and written only there
+        ended = replace(ended, sync=None)  # the dead node's dirty chunks are resynced first
+    if awaits_re_add(state):  # the node's last writes may have reached only the failed member
         ended = _keep_slots(ended)
     if change.lost_bits:
         ended = crash_repair.after_lost_bits(ended, change.unaware_of)
     if context.level >= re_add.SITES_LEVEL:
         return site_loss.lost_with_node(ended, change.unaware_of)
-    # If the only copy gave errors, a faulty member may have got a write whose bit that copy lacks.
+    # After errors on the only copy, a faulty member may have a write whose bit that copy lacks.
     return ended if _each_twice(state) else _without_bits(ended)
 
 
 def _each_twice(state: ArrayState) -> bool:
-    """Whether all data has two copies in sync."""
+    """Return whether all data has at least two in-sync copies."""
     held = frozenset(m.role for m in state.in_sync)
     return all(
         len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
@@ -457,10 +449,10 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
     member = state.member(change.device)
     if member is None:
         return _no_such(state, change.device, "set faulty")
-    if state.is_splitting and state.is_split(change.device):  # it may lack acknowledged writes
+    if state.is_splitting and state.is_split(change.device):  # the snapshot may be incomplete
         return snapshots.without_snapshot(state, by_bitmap=not change.rewritten)
     if member.state is MemberState.FAULTY:
-        overrules = member.io_error and not change.io_error  # --fail keeps it out for good
+        overrules = member.io_error and not change.io_error  # `--fail` disables automatic re-adds
         return state.with_member(replace(member, io_error=False)) if overrules else state
     if change.bad_sectors and context.level >= re_add.SITES_LEVEL:
         member = bad_sectors.with_marks(state, member, change.bad_sectors)
@@ -486,7 +478,7 @@ def _fail(state: ArrayState, change: FailMember, context: _Context) -> ArrayStat
         returned_after=ZERO,
         io_error=change.io_error,
     )
-    if failed.by_bitmap:  # it may be the only one that some life's last bits have reached
+    if failed.by_bitmap:  # a dead node's last bits may have reached only this member
         state = _keep_slots(state)
     if member.state is MemberState.IN_SYNC:
         state = recover_again(inherit(state, member))
@@ -564,7 +556,7 @@ def _add(state: ArrayState, change: AddMember, context: _Context) -> ArrayState 
 
 
 def _free_number(state: ArrayState) -> int:
-    """Never one used before, as long as the superblock has room for new ones."""
+    """Return a device number that was never used, or the lowest free number once those run out."""
     if state.next_number < NUMBERS_MAX:
         return state.next_number
     used = {m.number for m in (*state.members, *state.removed)}
@@ -604,7 +596,7 @@ def _re_add(state: ArrayState, change: ReAddMember, context: _Context) -> ArrayS
 
 
 def _failed_by_error(state: ArrayState, device: DeviceId) -> bool:
-    """Checked at the commit: a command may have overtaken the automatic re-add."""
+    """Return whether an automatic re-add is still allowed. A command may have overtaken it."""
     member = state.member(device)
     return member is not None and member.io_error
 
@@ -621,7 +613,7 @@ def _replace(state: ArrayState, change: ReplaceMember, context: _Context) -> Arr
 
 
 def _with_recovering(state: ArrayState, member: Member, role: int) -> ArrayState:
-    """The member takes the role; a pass that began without it is over."""
+    """Start the member's recovery in `role`, and end any sync that began without the member."""
     joined = replace(member, role=role, state=MemberState.RECOVERING, io_error=False)
     return re_add.on_return(replace(state, sync=None), joined)
 
@@ -631,7 +623,7 @@ def _spares_wait(state: ArrayState) -> bool:
 
 
 def has_bits_of_others(state: ArrayState) -> bool:
-    """Whether those that dead lives left behind may stand in the slot of a running one alone."""
+    """Return whether dead nodes' bits may currently exist only in a running node's slot."""
     return bool(state.running) and _spares_wait(state)
 
 
@@ -641,23 +633,22 @@ def _no_such(state: ArrayState, device: DeviceId, verb: str) -> str:
     )
 
 
-# --- what follows of itself ----------------------------------------------------------------------
+# --- automatic consequences of every change ------------------------------------------------------
 
 
 def _settle(state: ArrayState, level: int) -> ArrayState:
     state = settle_owners(state)
     if not state.running:
-        state = settle_bitmap(settle_size(state))  # nobody has another one
+        state = settle_bitmap(settle_size(state))  # no node can be using the old settings
     state = bad_sectors.within_array(state, level)
     state = end_vain_pass(_let_slots_go(_forget_bits(_take_over(state))))
     return crash_repair.settle_repair(re_add.drop_stale_marks(state))
 
 
 def _take_over(state: ArrayState) -> ArrayState:
-    """Spares, lowest device number first, take the vacant roles, lowest first.
+    """Assign spares to vacant roles, in order of device number and role.
 
-    Not in an array that was released: nothing is copied in it any more. Nor a role that is needed
-    for the copy at another site.
+    A spare does not take a role that is needed for another site's copy.
     """
     if state.released or state.still or _spares_wait(state):
         return state
@@ -670,14 +661,14 @@ def _take_over(state: ArrayState) -> ArrayState:
 
 
 def _forget_bits(state: ArrayState) -> ArrayState:
-    """No re-add by bitmap once bits may have been cleared, or the role is not certain."""
+    """Rule out a bitmap re-add for members whose bits may be cleared or whose role is unknown."""
     away = [m for m in (*state.members, *state.removed) if m.state is MemberState.FAULTY]
     covered = [m.device for m in away if re_add.is_covered(state, m)]
     return state if len(covered) == len(away) else _without_bits(state, but=covered)
 
 
 def _without_bits(state: ArrayState, but: Container[DeviceId] = ()) -> ArrayState:
-    """What is faulty comes back by a full recovery only."""
+    """Require a full recovery for all faulty and removed members, except those in `but`."""
     members = tuple(
         replace(m, by_bitmap=False) if m.state is MemberState.FAULTY and m.device not in but else m
         for m in state.members
@@ -687,7 +678,7 @@ def _without_bits(state: ArrayState, but: Container[DeviceId] = ()) -> ArrayStat
 
 
 def _let_slots_go(state: ArrayState) -> ArrayState:
-    """Nobody is away any more of whom the bitmaps tell what it misses."""
+    """Clear `kept_slots` once no member depends on the bitmaps."""
     away = any(member.by_bitmap for member in (*state.members, *state.removed))
     return state if away or not state.kept_slots else replace(state, kept_slots=())
 

@@ -1,12 +1,12 @@
-"""Sectors that cannot be read (docs/adr/0028-bad-sectors.md). Pure.
+"""The state of bad sectors (docs/adr/0028-bad-sectors.md).
 
-* `suspect`: a read has failed there on some member. The writer repairs these ranges one by one.
-* `Member.bad_sectors`: md has failed that member for such a read. It is re-added at once, and they
-  become suspect. No spare takes its role meanwhile: it may have a sector that its mirror lacks.
-* `unreadable`: no member in sync has the data. A recovery writes poison in its place, but only
-  after the range is committed, so that no node can take the poison for data.
-* A range leaves `unreadable` only when a repair has found all of it on every member in use.
-  It outlasts a shrink, since a growth brings its filler back.
+* `suspect` lists the ranges where a read failed on some member. The writer repairs them one by one.
+* `Member.bad_sectors` lists the ranges for which md failed that member. They become suspect when it
+  is re-added. No spare takes its role meanwhile, since it may have a sector that its mirror lacks.
+* `unreadable` lists the ranges that no in-sync member can supply. A recovery writes filler there,
+  but only after the range is committed, so that no node can mistake the filler for data.
+* A range leaves `unreadable` only when a repair has read all of it on every member in use. It stays
+  listed after a shrink, since growing the array would bring the filler back.
 """
 
 from collections.abc import Sequence
@@ -24,32 +24,32 @@ SUSPECT_MAX: Final = 8
 MARKS_MAX: Final = 2
 UNREADABLE_MAX: Final = 32
 UNREADABLE_MAX_SECTORS: Final = 32 * 2048
-"""These fit into md's list of bad blocks, and into the page that sysfs shows of it."""
+"""The limits on unreadable ranges keep md's bad block list within one sysfs page."""
 SPAN_MAX_SECTORS: Final = 1024 * 2048
-"""Of one repair, which has no checkpoints."""
+"""Largest range for one repair of bad sectors, because such a repair has no checkpoints."""
 
 
 def note(state: ArrayState, change: NoteBadSectors) -> ArrayState | str:
     found = ranges.intersection(change.ranges, ((0, array_size_sectors(state)),))
     if change.unreadable:
         listed = ranges.union(state.unreadable, found)
-        if too_many(listed):  # ranges that a shrink has cut off give way
+        if too_many(listed):  # make room by dropping the ranges that a shrink has cut off
             listed = ranges.union(unreadable_in(state), found)
         if why := too_many(listed):
             return Reason(Code.LIMIT, f"{state.name}: {why}")
         return state if listed == state.unreadable else replace(state, unreadable=listed)
     if ranges.intersection(ranges.intersection(found, span_of(state)), state.unreadable):
-        state = replace(state, sync=None)  # rewritten, perhaps after the repair has read it
+        state = replace(state, sync=None)  # the repair may have read the range before its rewrite
     return _with_suspects(state, found)
 
 
 def unreadable_in(state: ArrayState) -> Ranges:
-    """The listed ranges, without those that a shrink has cut off."""
+    """Return the unreadable ranges that lie within the array's current size."""
     return ranges.intersection(state.unreadable, ((0, array_size_sectors(state)),))
 
 
 def that_fit(state: ArrayState, new: Ranges) -> Ranges:
-    """The first of these ranges, as many as the list has room for."""
+    """Return the longest prefix of `new` that fits into the list of unreadable ranges."""
     listed = unreadable_in(state)
     counts = range(min(len(new), UNREADABLE_MAX), 0, -1)
     return next((new[:n] for n in counts if not too_many(ranges.union(listed, new[:n]))), ())
@@ -57,7 +57,7 @@ def that_fit(state: ArrayState, new: Ranges) -> Ranges:
 
 def with_marks(state: ArrayState, member: Member, found: Ranges) -> Member:
     found = ranges.intersection(found, ((0, array_size_sectors(state)),))
-    marks = ranges.union(member.bad_sectors, found)[:MARKS_MAX]  # a later read reports the rest
+    marks = ranges.union(member.bad_sectors, found)[:MARKS_MAX]  # later reads find the other ranges
     return replace(member, bad_sectors=marks)
 
 
@@ -66,13 +66,13 @@ def is_expected_back(member: Member) -> bool:
 
 
 def roles_for_spares(state: ArrayState, free: Sequence[int]) -> list[int]:
-    """Without one role for each member that is expected back. A raid1's takes the first."""
+    """Return `free` without one role for each member that will be re-added after a bad sector."""
     own = [m.last_role for m in state.members if is_expected_back(m)]
     return [role for role in free if role not in own][own.count(-1) :]
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:
-    """Its bad sectors are repaired once it has recovered."""
+    """Make a returning member's bad sectors suspect, so they are repaired after its recovery."""
     state = state.with_member(replace(member, bad_sectors=()))
     return _with_suspects(state, member.bad_sectors)
 
@@ -93,17 +93,17 @@ def _with_suspects(state: ArrayState, more: Ranges) -> ArrayState:
 
 
 def look_again(state: ArrayState) -> ArrayState:
-    """Have the unreadable ranges tried once more."""
+    """Make the unreadable ranges suspect, so that a repair tries to read them again."""
     return _with_suspects(state, state.unreadable)
 
 
 def span_of(state: ArrayState) -> Ranges:
-    """The range that is being repaired, if any."""
+    """Return the range whose bad sectors are being repaired, or ()."""
     return state.sync.span if state.sync is not None else ()
 
 
 def may_repair_range(state: ArrayState, *, beside_recovery: bool = False) -> bool:
-    """Unlike other repairs this one needs no second copy: it also finds out what is unreadable."""
+    """Return whether a suspect range may be repaired now. Such a repair needs no second copy."""
     allowed = (None, SyncKind.RECOVER) if beside_recovery else (None,)
     busy = state.still or needs_sync(state) not in allowed or state.former_sectors is not None
     return bool(state.suspect and state.running) and not busy
@@ -115,13 +115,13 @@ def next_span(state: ArrayState) -> Range:
 
 
 def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> ArrayState:
-    """The repair of `span` has ended. unreadable: what no member could supply."""
+    """Record the finished repair of `span`, in which no member could supply `unreadable`."""
     suspect = ranges.coarsened(ranges.difference(state.suspect, span), SUSPECT_MAX)
     state = replace(state, suspect=suspect)
     listed = ranges.difference(state.unreadable, ranges.difference(span, unreadable))
     if listed == state.unreadable or state.snapshot is not None or too_many(listed):
         return state
-    # A member that is away may have poison there, and no bitmap bit need show that.
+    # An absent member may have filler in the repaired range, without a bitmap bit to show it.
     return replace(
         state,
         unreadable=listed,
@@ -133,7 +133,7 @@ def range_repaired(state: ArrayState, span: Ranges, unreadable: Ranges) -> Array
 
 
 def within_array(state: ArrayState, level: int = 5) -> ArrayState:
-    """Without the suspect ranges that a smaller size has cut off; below level 6, without any."""
+    """Drop suspect ranges beyond the array's end. Below level 6, drop unreadable ranges too."""
     if not state.suspect and not state.unreadable:
         return state
     used = replace(state, size_sectors=state.used_sectors)
@@ -143,5 +143,5 @@ def within_array(state: ArrayState, level: int = 5) -> ArrayState:
 
 
 def in_words(found: Ranges) -> str:
-    """`FIRST-LAST`, in sectors of the array."""
+    """Format ranges of array sectors as `FIRST-LAST`, separated by commas."""
     return ", ".join(f"{lo}-{hi - 1}" for lo, hi in found)

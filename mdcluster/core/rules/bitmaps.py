@@ -1,10 +1,10 @@
-"""Removing and adding an array's write-intent bitmaps: `--grow --bitmap`. Pure.
+"""Removing and adding an array's write-intent bitmaps: `--grow --bitmap`.
 
 Bitmaps are trusted only while every node records its writes. So one commit removes them, but adding
-them takes two: PENDING makes the nodes record, and INTERNAL follows once all of them do. Slots stay
-assigned without bitmaps, so that they can be added back while the array is in use.
+them takes two: `PENDING` makes the nodes record, and `INTERNAL` follows once all nodes do. Slots
+stay assigned without bitmaps, so that bitmaps can be added back while the array is in use.
 
-The chunk size changes only as bitmaps are added: no node uses bits of the old size then.
+The chunk size changes only when bitmaps are added, because no node uses the old bits then.
 """
 
 from dataclasses import replace
@@ -17,11 +17,10 @@ from mdcluster.core.rules.hints import until_synced
 from mdcluster.core.rules.statecheck import bitmap_problem
 
 CHUNK_MAX_SECTORS = 1 << 22
-"""2 GiB: md stores the size in bytes, in 32 bits."""
+"""2 GiB, because md stores the bitmap chunk size in bytes in a 32-bit field."""
 
 
 def set_bitmap(state: ArrayState, change: SetBitmap) -> ArrayState | str:
-    """The state with or without bitmaps, or the reason why not."""
     if change.chunk_sectors not in (0, state.bitmap_chunk_sectors):
         state = replace(state, bitmap_chunk_sectors=change.chunk_sectors)
         if problem := _in_use(state, change) or _chunk_problem(state):
@@ -57,6 +56,6 @@ def _chunk_problem(state: ArrayState) -> str:
 
 
 def settle_bitmap(state: ArrayState) -> ArrayState:
-    """Every node that runs the array records its writes by now."""
+    """Start trusting a pending bitmap. Every node must be recording its writes by now."""
     pending = state.bitmap is BitmapMode.PENDING
     return replace(state, bitmap=BitmapMode.INTERNAL) if pending else state

@@ -1,7 +1,7 @@
-"""How large a cluster may grow.
+"""Limits on the number of arrays, voters and members in a cluster.
 
 Only growth is refused, so a cluster at a limit can still fail over and resync. The limits count
-things, not bytes: bitmap slots and proposal ids accumulate by changes that cannot be refused.
+objects, not bytes, because changes that cannot be refused also add bitmap slots and proposal IDs.
 """
 
 from collections.abc import Sequence
@@ -17,13 +17,13 @@ from mdcluster.core.reasons import Code, Reason
 
 MANY_ARRAYS_LEVEL = 4
 REPLICAS_MAX = SMALL_ARRAYS_MAX * NODES_MAX
-"""Arrays times voters: the acknowledgements that a new writer collects."""
+"""Limit on arrays times voters, which is the number of acknowledgements a new writer collects."""
 CLUSTER_MEMBERS_MAX = SMALL_ARRAYS_MAX * MEMBERS_MAX
-"""Of all arrays together: one control reply lists them."""
+"""Limit on the members of all arrays together, which must fit into one control reply."""
 
 
 def array_problem(cluster: ClusterState, arrays: int) -> str:
-    """Why the cluster cannot grow to this many arrays; '' if it can."""
+    """Return why the cluster cannot grow to this many arrays, or ''."""
     if arrays > SMALL_ARRAYS_MAX and cluster.level < MANY_ARRAYS_LEVEL:
         cause = (
             f"more than {SMALL_ARRAYS_MAX} arrays need feature level {MANY_ARRAYS_LEVEL}, and the "

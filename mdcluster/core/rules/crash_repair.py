@@ -1,13 +1,14 @@
-"""The repair that follows the crash of a host with the kernel driver. Pure.
+"""The repair that follows the crash of a host with the kernel driver.
 
-md can send a write to the members before its bitmap bit is on disk (docs/adr/0025). So:
+md can send a write to the members before its bitmap bit is on disk (docs/adr/0025). After a crash:
 
-* Members in sync may differ anywhere, in writes that were never acknowledged. A repair of the whole
-  array is due (`ArrayState.repair_sectors`). It runs when nothing else does, and any repair counts.
+* In-sync members may differ anywhere, in writes that were never acknowledged. A repair of the whole
+  array becomes due (`ArrayState.repair_sectors`). It runs when no other sync is due, and a
+  manual repair also satisfies it.
 * A member that the host had stopped using, or that was recovering by the bitmap, may lack an
   acknowledged write that has no bit. It gets a full recovery.
 * Any other member that is out before the repair ends has every acknowledged write, but may differ
-  without a bit. It is `unverified`: see re_add.py.
+  without a bit. It is marked `unverified` (see `re_add.py`).
 """
 
 from collections.abc import Container
@@ -18,9 +19,9 @@ from mdcluster.core.rules.geometry import end_sectors, may_look, redundant
 
 
 def after_lost_bits(state: ArrayState, unaware_of: Container[DeviceId] = ()) -> ArrayState:
-    """The state after a crash that may have lost bitmap bits.
+    """Return the state after a crash that may have lost bitmap bits.
 
-    unaware_of: failed members without which the host has acknowledged no write.
+    `unaware_of` lists the failed members that still got every write that the host acknowledged.
     """
     return replace(
         state,
@@ -37,24 +38,24 @@ def _distrust_bits(member: Member, has_acknowledged_writes: bool) -> Member:
 
 
 def with_full_recovery(member: Member) -> Member:
-    """It may still be re-added, but everything is copied to it."""
+    """Return the member marked so that a re-add copies all data, not only the dirty chunks."""
     if not member.by_bitmap:
         return member
     return replace(member, full_recovery=True, resume_sectors=0, recovery_sectors=0)
 
 
 def is_repairing(state: ArrayState) -> bool:
-    """In the background: after a crash, or at a bad sector."""
+    """Return whether a background repair is running, after a crash or for bad sectors."""
     return state.sync is not None and state.sync.background
 
 
 def may_repair(state: ArrayState) -> bool:
-    """Whether the repair is due, and nothing else has to come first."""
+    """Return whether a crash repair is due and can start now."""
     return state.sync is None and state.repair_sectors is not None and may_look(state)
 
 
 def repaired_to(state: ArrayState, position_sectors: int) -> ArrayState:
-    """The running pass is complete below this position."""
+    """Advance `repair_sectors` to the position, if a repair of the whole array is running."""
     if state.repair_sectors is None or state.sync is None or state.sync.kind is not SyncKind.REPAIR:
         return state
     if state.sync.span:
@@ -63,7 +64,7 @@ def repaired_to(state: ArrayState, position_sectors: int) -> ArrayState:
 
 
 def interrupt_repair(state: ArrayState) -> ArrayState:
-    """It stays due, and continues from its checkpoint."""
+    """End a running background repair. It stays due, and later resumes from its checkpoint."""
     return replace(state, sync=None) if is_repairing(state) else state
 
 
@@ -74,7 +75,7 @@ def cancel_repair(state: ArrayState) -> ArrayState:
 
 
 def settle_repair(state: ArrayState) -> ArrayState:
-    """The repair is over at the end of the array, or when no second copy is left to differ."""
+    """Clear the crash repair once it has reached the end, or no second copy is left."""
     if state.repair_sectors is None:
         return state
     copies = redundant(state) or any(m.state is MemberState.RECOVERING for m in state.members)

@@ -1,4 +1,4 @@
-"""A new array from what a user named, or why not. Pure; the wording follows mdadm."""
+"""Validation of `--create`, and the initial state of a new array. Messages follow mdadm's."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
@@ -24,7 +24,7 @@ from mdcluster.core.rules.statecheck import SECTORS_MAX, bitmap_problem, level_p
 
 
 def create(change: CreateArray) -> ArrayState:
-    """The state of an array whose `creation_problem` is ''; nobody runs it yet."""
+    """Return the initial state of an array. The change must have passed `creation_problem`."""
     members = tuple(
         member_of(
             new, number, new.role, MemberState.IN_SYNC if new.role >= 0 else MemberState.SPARE
@@ -77,7 +77,7 @@ def member_of(new: NewMember, number: int, role: int, state: MemberState) -> Mem
 
 
 def creation_problem(change: CreateArray, others: Iterable[ArrayState], force: bool) -> str:
-    """The first thing that stands against the new array, or ''."""
+    """Return the first reason why the array cannot be created, or ''."""
     return next(_problems(change, tuple(others), force), "")
 
 
@@ -99,7 +99,7 @@ def _problems(change: CreateArray, others: tuple[ArrayState, ...], force: bool) 
 
 
 def taken(name: str, others: Iterable[ArrayState]) -> str:
-    """Why a new array cannot be called so ('' if it can)."""
+    """Return a refusal if another array or a snapshot has this name, else ''."""
     others = tuple(others)
     if any(other.snapshot and other.snapshot.name == name for other in others):
         return Reason(Code.CONFLICT, "the name is taken by a snapshot", "choose another")
@@ -113,7 +113,7 @@ def taken(name: str, others: Iterable[ArrayState]) -> str:
 
 
 def _idle(state: ArrayState) -> str:
-    """What helps against an array that is in the way."""
+    """Return advice on removing a stopped array that is in the way, or '' if it is active."""
     if state.active:
         return ""
     forget = mdcadm("--forget", state.name, risky=True)
@@ -172,7 +172,7 @@ def _member_problems(change: CreateArray, others: tuple[ArrayState, ...]) -> Ite
 
 
 def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> str:
-    """Why the device must not be erased ('' if no array has it as a member, in use or not)."""
+    """Return why the device must not be erased, or ''. Faulty members and spares count too."""
     for state in arrays:
         if state.snapshot is not None and state.is_split(device):
             cause = f"{path} holds snapshot {state.snapshot.name} of array {state.name}"
@@ -186,7 +186,7 @@ def erase_problem(device: DeviceId, path: str, arrays: Iterable[ArrayState]) -> 
 
 
 def device_problem(new: NewMember, size_sectors: int, others: Iterable[ArrayState]) -> str:
-    """Why the device cannot be a member of an array of this component size ('' if it can)."""
+    """Return why the device cannot join an array with this component size, or ''."""
     owner = next((other for other in others if other.member(new.device)), None)
     if owner is not None:
         return Hint(f"{new.path} is already a member of array {owner.name}", _idle(owner))

@@ -1,7 +1,7 @@
-"""Exclusive arrays: one node runs them, or two during a live migration. Pure.
+"""Exclusive arrays, which run on one node, or on two during a live migration.
 
-The owners are the incarnations in `running`, unless the array only runs for a sync (unowned.py).
-Ownership thus ends with a clean stop or a fence, and a rebooted node has no claim (docs/adr/0019).
+The owners are the incarnations in `running`, unless the array runs only for a sync (`unowned.py`).
+So ownership ends with a clean stop or a fence, and does not survive a reboot (docs/adr/0019).
 """
 
 from collections.abc import Callable
@@ -35,7 +35,7 @@ def not_exclusive(name: str) -> Reason:
 
 
 def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId], str]) -> str:
-    """Why this change may not start the array on another node; '' if it may."""
+    """Return why the rules for exclusive arrays forbid this start or join, or ''."""
     if not isinstance(change, StartArray | JoinRunner):
         return ""
     if not state.exclusive:
@@ -53,7 +53,7 @@ def start_refusal(state: ArrayState, change: Change, name_of: Callable[[NodeId],
 
 
 def displaced(state: object, change: Change) -> tuple[Life, ...]:
-    """The incarnations that must stop a shared array for it to become exclusive."""
+    """Return the incarnations that must stop a shared array before it becomes exclusive."""
     converts = isinstance(state, ArrayState) and not state.exclusive
     if not (converts and isinstance(change, SetExclusive) and change.on):
         return ()
@@ -62,7 +62,7 @@ def displaced(state: object, change: Change) -> tuple[Life, ...]:
 
 
 def settle_owners(state: ArrayState) -> ArrayState:
-    """An exclusive array is started only where it runs, so no node joins it automatically."""
+    """Limit `started_on` of an exclusive array to its owners, so no node joins automatically."""
     if not state.exclusive:
         marked = state.sync_only or state.kept_stopped
         return replace(state, sync_only=False, kept_stopped=False) if marked else state

@@ -1,9 +1,8 @@
-"""Forks: two halves of one array that were each used without the other. Pure.
+"""Forks: two halves of one array that were each used without the other.
 
 Every member stores the last commit that reached it. `Member.left_at` grows with each failure and
-survives a re-add, and a device number is never used twice. So a later state of the same history
-knows every failure and removal in an earlier one, and a state that does not is of another history.
-docs/adr/0024-forks.md has the argument.
+survives a re-add, and device numbers are not reused. So a later state records every failure and
+removal of an earlier state. If it does not, the two have diverged (docs/adr/0024-forks.md).
 """
 
 from collections.abc import Iterable
@@ -17,9 +16,9 @@ from mdcluster.core.rules.statecheck import NUMBERS_MAX, validate
 
 
 def is_forked(other: Entry, current: Entry) -> bool:
-    """Whether the members of `other` may hold writes that the history of `current` never had.
+    """Return whether the members of `other` may have writes that `current` has never seen.
 
-    False if either commit follows from the other, however long ago.
+    The result is False if either commit descends from the other.
     """
     theirs, ours = other.state, current.state
     if not (isinstance(theirs, ArrayState) and isinstance(ours, ArrayState)):
@@ -32,7 +31,7 @@ def is_forked(other: Entry, current: Entry) -> bool:
 
 
 def _ran_apart(one: Entry, other: Entry) -> bool:
-    """Whether `one` dropped a member that `other` has in sync, and `other` never heard of that."""
+    """Return whether `one` dropped a member that `other` has in sync, unknown to `other`."""
     assert isinstance(one.state, ArrayState) and isinstance(other.state, ArrayState)
     for member in other.state.in_sync:
         known = _listed(one.state, member)
@@ -48,8 +47,10 @@ def _ran_apart(one: Entry, other: Entry) -> bool:
 
 
 def _follows(later: Entry, earlier: Entry) -> bool:
-    """For a failure right after --create, which leaves `left_at` at zero: whether `later` knows
-    the last proposal of `earlier`, or saw one of its members in that term."""
+    """Return whether `later` knows the last proposal of `earlier`, or a failure since its term.
+
+    This orders two commits when a failure right after `--create` has left `left_at` at zero.
+    """
     assert isinstance(later.state, ArrayState) and isinstance(earlier.state, ArrayState)
     knows = any(proposal in later.recent for proposal in earlier.recent[-1:])
     listed = (_listed(later.state, member) for member in earlier.state.in_sync)
@@ -61,7 +62,7 @@ def _listed(state: ArrayState, member: Member) -> Member | None:
 
 
 def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
-    """A forked state as a stopped array of these members alone, without bitmap slots."""
+    """Return a forked state as a stopped array of only these members, without bitmap slots."""
     may_differ = bool(state.slots) or state.resync_sectors is not None
     return replace(
         state,
@@ -83,14 +84,14 @@ def half_of(state: ArrayState, members: Iterable[Member]) -> ArrayState:
 
 
 def is_switch(change: AdoptArray) -> bool:
-    """Whether it adopts the other half of a known array; a plain array is adopted as started."""
+    """Return whether the change keeps a fork's other half, which is sent as a stopped state."""
     return not change.state.active
 
 
 def switch_half(
     state: ArrayState, change: AdoptArray, others: Iterable[ArrayState]
 ) -> ArrayState | str:
-    """The array with the members and the shape of its other half, or why not."""
+    """Replace the array's members and shape with those of the fork's other half, or refuse."""
     half, refused = change.state, f"cannot keep the other half of {state.name}"
     if state.active or state.running:
         cause = f"{refused} while the array is started"

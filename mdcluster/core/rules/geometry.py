@@ -1,9 +1,8 @@
-"""Where the copies of an array's data lie, and what follows from it. Pure.
+"""The placement of an array's data copies, and the properties that follow from it.
 
-Sync positions (checkpoints, windows) are sectors of the component for every level; for raid1
-these are the array's sectors as well. raid10 near-N lays N copies of each chunk next to
-each other, row by row over the disks (drivers/md/raid10.c, __raid10_find_phys): chunk c has
-its copies at the places Nc to Nc+N-1 of the sequence disk 0..n-1 of row 0, of row 1, ...
+Sync positions (checkpoints, windows) count sectors of each member. For raid1 they equal array
+sectors. raid10 near-N puts the N copies of each chunk side by side, filling the disks row by row
+(drivers/md/raid10.c, `__raid10_find_phys`). So chunk c takes places Nc to Nc+N-1 in that order.
 """
 
 from dataclasses import replace
@@ -12,21 +11,21 @@ from math import gcd
 from mdcluster.core.model import ArrayState, DeviceId, MemberState, SyncKind
 
 NEAR = 0x100
-"""md's raid10 layout: near copies | far copies << 8 (offset: bit 16)."""
+"""Base of the near layouts. md encodes a raid10 layout as `near | far << 8 | offset << 16`."""
 
 SLOT_PAGE_BITS = 8 * 4096
-"""A bitmap slot is a number of pages of 4 KiB (mdcluster.metadata.bitmap.slot_bytes)."""
+"""Bits in a 4 KiB page. Bitmap slots consist of whole pages (`metadata.bitmap.slot_bytes`)."""
 SLOT_HEAD_BITS = 8 * 256
-"""The room in it that md since Linux 6.18 takes for itself."""
+"""Bits of each bitmap slot that md reserves for its own use since Linux 6.18."""
 
 
 def copies_of(layout: int) -> int:
-    """How many copies of its data a raid10 of this near layout has (1 where it makes no sense)."""
+    """Return the number of copies in a raid10 near layout, or 1 if the layout gives none."""
     return max(layout & 0xFF, 1)
 
 
 def array_size_sectors(state: ArrayState) -> int:
-    """The capacity of the array in sectors (raid10_size of drivers/md/raid10.c)."""
+    """Return the array's capacity, as `raid10_size` in drivers/md/raid10.c computes it."""
     if state.level == 1:
         return state.size_sectors
     rows = state.size_sectors // state.chunk_sectors
@@ -34,21 +33,20 @@ def array_size_sectors(state: ArrayState) -> int:
 
 
 def shown_array_sectors(state: ArrayState) -> int:
-    """What applications see of it: less than its capacity until every node has a larger size."""
+    """Return the capacity that applications see. During a resize it is the smaller size."""
     return array_size_sectors(replace(state, size_sectors=state.shown_sectors))
 
 
 def pages_needed(state: ArrayState) -> int:
-    """By each bitmap slot."""
+    """Return the number of 4 KiB pages that each bitmap slot needs."""
     bits = SLOT_HEAD_BITS - (-array_size_sectors(state) // state.bitmap_chunk_sectors)
     return -(-bits // SLOT_PAGE_BITS)
 
 
 def size_limit_sectors(state: ArrayState, *, head_bits: int = 0) -> int:
-    """The component size up to which the bitmap slots reach, as they were laid out at first.
+    """Return the largest component size that the bitmap slots can cover.
 
-    They stand one behind the other on the members, each in whole pages of bits (the slots of
-    mdcluster.members.slots): beyond that the next slot begins. head_bits: what is to be left free.
+    The slots are adjacent on disk, so they cannot grow. `head_bits` of each slot are left unused.
     """
     bits = state.slot_pages * SLOT_PAGE_BITS - head_bits
     array_limit = bits * state.bitmap_chunk_sectors
@@ -60,21 +58,23 @@ def size_limit_sectors(state: ArrayState, *, head_bits: int = 0) -> int:
 
 
 def unequal_from_sectors(state: ArrayState) -> int:
-    """From which position on what is added behind its present end is not equal: there a resync
-    begins. The last row of a raid10 may have copies of a chunk whose others would come next."""
+    """Return the position from which to resync after the array grows beyond its current size.
+
+    The last row of a raid10 counts if it ends with a chunk whose other copies lie in the new space.
+    """
     cut = state.level == 10 and state.raid_disks % copies_of(state.layout)
     return state.size_sectors - (state.chunk_sectors if cut else 0)
 
 
 def end_sectors(state: ArrayState) -> int:
-    """The end of sync positions: the component's size, for raid1 and raid10 alike."""
+    """Return the position where a sync ends, which is the component size at every RAID level."""
     return state.size_sectors
 
 
 def hold_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-    """The array sectors that cover every chunk with a copy at positions [lo, hi).
+    """Return the array sectors to suspend while sync positions [lo, hi) are copied.
 
-    Mapped outward to whole rows of chunks; (0, 0) for an empty range.
+    For raid10 the range is widened to whole rows of chunks. An empty range gives (0, 0).
     """
     if lo_sectors >= hi_sectors:
         return 0, 0
@@ -88,7 +88,7 @@ def hold_range(state: ArrayState, lo_sectors: int, hi_sectors: int) -> tuple[int
 
 
 def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
-    """The sync positions whose windows copy these array sectors, in md's steps of 64 KiB."""
+    """Return the sync positions that cover these array sectors, aligned to md's 64 KiB steps."""
     lo, hi = span
     if state.level == 10:
         chunk, disks, copies = state.chunk_sectors, state.raid_disks, copies_of(state.layout)
@@ -98,13 +98,12 @@ def positions_of(state: ArrayState, span: tuple[int, int]) -> tuple[int, int]:
 
 
 def data_sets(level: int, layout: int, raid_disks: int) -> tuple[frozenset[int], ...]:
-    """The sets of roles that carry copies of the same data; the array needs one of each."""
+    """Return the sets of roles that mirror the same data. The array needs one role of each set."""
     return tuple(frozenset(roles) for roles in copy_orders(level, layout, raid_disks))
 
 
 def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ...], ...]:
-    """These sets, each with the role of the first copy first: while copies may differ the first one
-    there is is read, and copied to the others."""
+    """Return the sets of `data_sets` in copy order. The first available copy is the sync source."""
     if level == 1:
         return (tuple(range(raid_disks)),)
     copies = copies_of(layout)
@@ -113,7 +112,7 @@ def copy_orders(level: int, layout: int, raid_disks: int) -> tuple[tuple[int, ..
 
 
 def resync_sources(state: ArrayState) -> frozenset[DeviceId]:
-    """The members that hold the first in-sync copy of some data."""
+    """Return the members that have the first in-sync copy of some data."""
     by_role = {m.role: m.device for m in state.in_sync}
     orders = copy_orders(state.level, state.layout, state.raid_disks)
     copies = ([by_role[role] for role in roles if role in by_role] for roles in orders)
@@ -121,18 +120,18 @@ def resync_sources(state: ArrayState) -> frozenset[DeviceId]:
 
 
 def _cycle(copies: int, raid_disks: int) -> int:
-    """After how many chunks the next one begins on the first disk again."""
+    """Return the number of chunks after which the raid10 layout repeats."""
     return raid_disks // gcd(copies, raid_disks)
 
 
 def survives_without(state: ArrayState, *devices: DeviceId) -> bool:
-    """Whether all data is still there, in sync, without these members."""
+    """Return whether all data has an in-sync copy on members other than `devices`."""
     left = frozenset(m.role for m in state.in_sync if m.device not in devices)
     return all(left & roles for roles in data_sets(state.level, state.layout, state.raid_disks))
 
 
 def redundant(state: ArrayState) -> bool:
-    """Whether any data has two copies in sync: only then can copies differ."""
+    """Return whether any data has two in-sync copies, so that copies can differ at all."""
     held = frozenset(m.role for m in state.in_sync)
     return any(
         len(held & roles) > 1 for roles in data_sets(state.level, state.layout, state.raid_disks)
@@ -140,9 +139,9 @@ def redundant(state: ArrayState) -> bool:
 
 
 def shares_last_copy(state: ArrayState) -> bool:
-    """Whether a member has the last copy of some data, and mirrors other data.
+    """Return whether a member has the last copy of some data and also mirrors other data.
 
-    That takes a degraded raid10 whose disks are not a multiple of its copies.
+    This happens only in a degraded raid10 whose disk count is not a multiple of its copy count.
     """
     held = frozenset(m.role for m in state.in_sync)
     sets = [held & roles for roles in data_sets(state.level, state.layout, state.raid_disks)]
@@ -150,22 +149,21 @@ def shares_last_copy(state: ArrayState) -> bool:
 
 
 def vacant_roles(state: ArrayState) -> tuple[int, ...]:
-    """Roles that no member holds, in sync or recovering; lowest first."""
+    """Return the roles that have neither an in-sync nor a recovering member, lowest first."""
     held = {m.role for m in state.members}
     return tuple(role for role in range(state.raid_disks) if role not in held)
 
 
 def awaits_re_add(state: ArrayState) -> bool:
-    """Whether a faulty, split or removed member may return by the bitmaps."""
+    """Return whether a faulty, split or removed member can still be re-added by the bitmaps."""
     known = (*state.members, *state.removed)
     return any(m.by_bitmap and m.state is MemberState.FAULTY for m in known)
 
 
 def chunk_start(state: ArrayState, position_sectors: int) -> int:
-    """The position, this one or below it, where the chunk of the bitmap begins that lies there.
+    """Round a sync position down to the start of its bitmap chunk.
 
-    A copying that was interrupted in the middle of a bitmap chunk goes on at the start of that
-    chunk, which is needed as a whole again (drivers/md/md-bitmap.c, md_bitmap_end_sync).
+    md copies an interrupted chunk again in full (drivers/md/md-bitmap.c, `md_bitmap_end_sync`).
     """
     bits = state.bitmap_chunk_sectors
     if state.level == 1:
@@ -176,7 +174,7 @@ def chunk_start(state: ArrayState, position_sectors: int) -> int:
 
 
 def chunk_grain(state: ArrayState) -> int:
-    """The distance of positions, from 0 on, at which chunks of the bitmap end."""
+    """Return the interval between the sync positions that coincide with bitmap chunk ends."""
     if state.level == 1:
         return state.bitmap_chunk_sectors
     copies = copies_of(state.layout)
@@ -185,12 +183,11 @@ def chunk_grain(state: ArrayState) -> int:
 
 
 def needs_sync(state: ArrayState) -> SyncKind | None:
-    """The pass to begin next.
+    """Return the kind of sync that must run next, or None.
 
-    While a member that is attached is not in sync, md recovers it, whatever it is asked for
-    (drivers/md/md.c, md_check_recovery). But what dead lives were writing comes before that: else
-    reads could go to the recovered member next, where such a write may be missing that was read
-    elsewhere. A resync takes their bits along.
+    A recovery precedes a resync, because md always recovers an attached member first
+    (drivers/md/md.c, `md_check_recovery`). Dead nodes' dirty chunks precede the recovery, or the
+    recovered member could lack a write that has already been read. A resync covers those chunks.
     """
     dirty = any(slot.dirty for slot in state.slots)
     if any(m.state is MemberState.RECOVERING for m in state.members):
@@ -201,14 +198,16 @@ def needs_sync(state: ArrayState) -> SyncKind | None:
 
 
 def unequal_to_sectors(state: ArrayState) -> int:
-    """Up to where writes of dead lives may have left copies different: to the end, or as far as
-    members have recovered if nothing else has two copies; what lies behind is copied anyway."""
+    """Return the position up to which dead nodes' writes may have left copies different.
+
+    With only one in-sync copy, that is the recovery position, since the rest is copied anyway.
+    """
     if redundant(state):
         return end_sectors(state)
     return max((m.recovery_sectors for m in state.members), default=0)
 
 
 def may_look(state: ArrayState) -> bool:
-    """Whether a check or a repair makes sense: members that should be equal, nothing else due."""
+    """Return whether a check or repair can run: the array is redundant and needs no other sync."""
     due = state.still or needs_sync(state) is not None
     return bool(state.running) and redundant(state) and not due

@@ -1,4 +1,4 @@
-"""Hints that several refusals share. Pure."""
+"""Recommended commands that several refusals share."""
 
 from collections.abc import Container
 
@@ -8,7 +8,7 @@ from mdcluster.core.rules.geometry import survives_without
 
 
 def until_synced(state: ArrayState) -> Hint:
-    """`--wait` alone returns at once while the array is stopped, paused or read-only."""
+    """Recommend `--wait`, after any commands needed to let a stopped or paused sync continue."""
     steps = []
     if not (state.active or state.sync_only):
         steps.append(to_start(state.name, exclusive=state.exclusive))
@@ -21,14 +21,14 @@ def until_synced(state: ArrayState) -> Hint:
 
 
 def take_out(state: ArrayState, *members: Member) -> Cure:
-    """The command that removes these members from the array."""
+    """Return the command that removes these members from the array."""
     in_use = [member.device for member in members if member.role >= 0]
     failing = ("--fail", *in_use) if in_use else ()
     return mdcadm(state.name, *failing, "--remove", *(member.device for member in members))
 
 
 def add_mirror(state: ArrayState) -> Cure:
-    """The command that gives the array one more copy."""
+    """Return the command that gives the array one more copy."""
     if state.degraded:
         return mdcadm(state.name, "--add", DEVICE)
     return mdcadm("--grow", state.name, f"--raid-devices={state.raid_disks + 1}", "--add", DEVICE)
@@ -40,12 +40,12 @@ def destroy(name: str) -> Hint:
 
 
 def give_up(name: str) -> Cure:
-    """The commands that make the cluster forget an array which it can no longer use."""
+    """Return the commands that make the cluster forget an unusable array."""
     return mdcadm(*to_stop(name), risky=True).then("--forget", name)
 
 
 def set_free(state: ArrayState, member: Member) -> Hint:
-    """How a member becomes available for another use."""
+    """Return advice on freeing a member's disk for another use."""
     if not (state.active or state.running):
         return destroy(state.name)
     if survives_without(state, member.device):
@@ -56,7 +56,7 @@ def set_free(state: ArrayState, member: Member) -> Hint:
 
 
 def already_member(state: ArrayState, member: Member, path: str) -> Hint:
-    """Why this member cannot be added to its own array, and what was probably meant."""
+    """Return the refusal to add an existing member, with the command that was probably meant."""
     cause = f"{path} is already a member ({member.state.words})"
     if member.state is not MemberState.FAULTY:
         return Hint(cause)
@@ -70,8 +70,11 @@ def end_snapshot(snapshot: Snapshot) -> Hint:
 
 
 def restore_mirror(state: ArrayState, absent: Container[DeviceId] | None = None) -> Hint:
-    """absent: the disks that are gone. A caller that does not know them names a member to re-add,
-    because `--re-add missing` succeeds even if it finds nothing."""
+    """Recommend a re-add or a new disk. `absent` lists the disks that are known to be gone.
+
+    Without `absent` the advice names a member, because `--re-add missing` succeeds even if it finds
+    no disk.
+    """
     former = (m for m in (*state.members, *state.removed) if m.by_bitmap)
     device = next(
         (m.device for m in former if m.device not in (() if absent is None else absent)), None

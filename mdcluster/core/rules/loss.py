@@ -1,6 +1,6 @@
-"""The data that a destructive step would lose. Pure.
+"""The data that a destructive step would lose.
 
-Every step that can destroy data or the record of its loss asks here first, and acts on the answer:
+Every step that can destroy data, or the record of its loss, consults this module first:
 
 | step | action |
 |---|---|
@@ -28,7 +28,7 @@ from mdcluster.core.rules.geometry import array_size_sectors, data_sets
 
 
 def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[DeviceId]) -> bool:
-    """Whether all data of this member is also on a member in sync that is not damaged."""
+    """Return whether all of the member's data is also on undamaged in-sync members."""
     roles = {m.role for m in state.in_sync if m.device == device}
     others = {m.role for m in state.in_sync if m.device != device and m.device not in damaged}
     sets = data_sets(state.level, state.layout, state.raid_disks)
@@ -36,12 +36,12 @@ def is_dispensable(state: ArrayState, device: DeviceId, damaged: Container[Devic
 
 
 def only_copies(state: ArrayState, member: Member) -> Ranges:
-    """The sectors that a recovery overwrites with filler, though no other member has their data."""
+    """Return the sectors where a recovery writes filler over what may be the only copy."""
     return unreadable_in(state) if member.state is MemberState.RECOVERING else ()
 
 
 def warning(state: ArrayState, change: Change) -> str:
-    """What the change loses of this array, for the administrator; '' if nothing."""
+    """Return a warning about the data that the change loses, or '' if it loses none."""
     if isinstance(change, ForgetArray) and not change.lost:
         return f"array {state.name} no longer exists: this was the last current copy of its data"
     if isinstance(change, ReleaseArray) and (lost := unreadable_in(state)):

@@ -1,7 +1,7 @@
-"""Old copies of members, and those that `--assemble --force` has accepted. Pure.
+"""Detection of old copies of members, and the record of those that `--assemble --force` accepted.
 
-An accepted copy stays on record until a commit has reached every member. Until then its own
-version is expected of it, so that a still older copy is refused.
+An accepted copy stays on record until a commit has reached every member. Until then, the disk must
+show at least the accepted version, so that an even older copy is refused.
 """
 
 from dataclasses import replace
@@ -12,9 +12,9 @@ Accepted = tuple[tuple[DeviceId, Stamp], ...]
 
 
 def least_stamp(state: ArrayState, member: Member, projected: Stamp) -> Stamp:
-    """A disk that shows no commit as new as this is an old copy of the member.
+    """Return the lowest commit version that a current copy of the member can show.
 
-    One that has just begun to recover may not have been written to since it failed.
+    A member that has just begun to recover may still have the superblock from before its failure.
     """
     if member.state is not MemberState.IN_SYNC and not member.recovery_sectors:
         return member.left_at

@@ -1,16 +1,12 @@
-"""The passes of an array under changes: change -> new state, or why not. Pure.
+"""State transitions of sync operations: start, checkpoint, end and cancellation.
 
-Rules of this file:
-
-* A pass ends with its premise: `sync` is None as soon as nothing is left to copy, and also
-  when a member starts RECOVERING: md then recovers it, whatever it did before. The planner
-  begins a RECOVER pass that serves all, from the lowest position that any of them still needs;
-  what was to be resynced stays on record (`resync_sectors`) and comes afterwards.
-* The bits of dead lives come before a recovery (docs/adr/0016): a life that ends ends a RECOVER
-  pass as well, which goes on afterwards where it was.
-* A check or a repair gives way: it ends, and is not begun again, as soon as a member fails,
-  anything needs a pass, or nobody runs the array (md does the same). What it found stays.
-  The repair after a crash gives way too, but stays due: see crash_repair.py.
+* A sync ends as soon as it has nothing left to copy.
+* A sync also ends when a member starts recovering, because md then recovers that member first. One
+  recovery serves all such members, from the lowest position that any of them needs. An interrupted
+  resync stays in `resync_sectors`, and continues afterwards.
+* A node's death interrupts a recovery, since its dirty chunks are resynced first (docs/adr/0016).
+* As in md, a check or repair is cancelled when a member fails, another sync is needed, or no node
+  runs the array. Its mismatch count is kept. A crash repair stays due (`crash_repair.py`).
 """
 
 from dataclasses import replace
@@ -39,7 +35,7 @@ from mdcluster.core.rules.statecheck import MISMATCHED_MAX
 
 def begin_pass(state: ArrayState, change: BeginSync) -> ArrayState | str:
     if change.ranged and state.sync is not None and state.sync.kind is SyncKind.RECOVER:
-        return _begin_range_repair(state)  # the recovery goes on from its checkpoint afterwards
+        return _begin_range_repair(state)  # the recovery resumes from its checkpoint afterwards
     if state.sync is not None:
         return Reason(
             Code.BUSY,
@@ -126,7 +122,8 @@ def note_checkpoint(state: ArrayState, change: Checkpoint) -> ArrayState | str:
             f"{state.name}: checkpoint {position} is not within {sync.position_sectors} to "
             f"{end_sectors(state)} sectors"
         )
-    if position == sync.position_sectors or sync.span:  # its end needs all that it has found
+    # A range repair has no checkpoints, because its `EndSync` must report on the whole range.
+    if position == sync.position_sectors or sync.span:
         return state
     moved = replace(
         _with_mismatches(repaired_to(state, position), change.mismatched_sectors),
@@ -152,14 +149,14 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
         return bad_sectors.range_repaired(replace(state, sync=None), sync.span, change.unreadable)
     state = repaired_to(state, end_sectors(state))
     ended = replace(_with_mismatches(state, change.mismatched_sectors), sync=None)
-    if sync.kind in LOOKING and sync.started_s:  # never at feature level 2
+    if sync.kind in LOOKING and sync.started_s:  # `started_s` is always 0 at feature level 2
         result = CheckResult(sync.kind, sync.started_s, ended.mismatched_sectors)
         ended = replace(ended, last_check=result)
     if sync.kind is not SyncKind.RECOVER:
         kept = tuple(s for s in state.slots if not (s.dirty and s.life in change.slots))
         resync = None if sync.kind is SyncKind.RESYNC else state.resync_sectors
         return replace(ended, slots=kept, resync_sectors=resync)
-    # A member that started RECOVERING during the pass would have ended it: all were copied.
+    # Every recovering member was copied, because a later arrival would have ended this sync.
     for member in _recovering(state):
         if member.replacement:
             ended = retire(ended, member)
@@ -176,7 +173,7 @@ def end_pass(state: ArrayState, change: EndSync) -> ArrayState | str:
 
 
 def _with_mismatches(state: ArrayState, found_sectors: int) -> ArrayState:
-    """What a check or a repair has found; a new writer may not know all of it."""
+    """Raise the mismatch count. It never drops, although a new writer may report fewer."""
     if state.sync is None or state.sync.kind not in LOOKING or state.sync.background:
         return state
     known = max(state.mismatched_sectors, min(found_sectors, MISMATCHED_MAX))
@@ -188,7 +185,7 @@ def _recovering(state: ArrayState) -> tuple[Member, ...]:
 
 
 def end_vain_pass(state: ArrayState) -> ArrayState:
-    """One copy left: nothing can differ. Nobody recovering: nothing to recover. Or it is still."""
+    """End a sync that has nothing left to do, or whose array is paused or read-only."""
     if state.resync_sectors is not None and not redundant(state):
         state = replace(recover_again(state), resync_sectors=None)
     if state.sync is None:
@@ -210,8 +207,10 @@ def end_vain_pass(state: ArrayState) -> ArrayState:
 
 
 def recover_again(state: ArrayState) -> ArrayState:
-    """A member in sync is gone while a resync is due: behind what is known to be equal, who
-    recovers may have what only that one had. It begins there again, with the copy read now."""
+    """Rewind all recoveries to `resync_sectors`, after an in-sync member has failed.
+
+    Beyond that position, they may have copied data from the failed member that its mirrors lack.
+    """
     equal_sectors = state.resync_sectors
     if equal_sectors is None:
         return state

@@ -1,7 +1,7 @@
-"""Which nodes run an array: `--stop --local` and `--assemble --local`. Pure.
+"""The nodes on which an array runs: `--stop --local` and `--assemble --local`.
 
-An active array runs on all nodes except `stopped_on` or, if it was started on one node, only on
-`started_on`. A node that joins the cluster later thus runs the first kind and not the second.
+An active array runs only on `started_on` if that is set, and otherwise on all nodes except
+`stopped_on`. So a node that joins the cluster later runs the array only if `started_on` is empty.
 """
 
 from collections.abc import Iterable
@@ -11,7 +11,7 @@ from mdcluster.core.model import ArrayState, NodeId
 
 
 def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
-    """The array started on this node, or on all nodes for None."""
+    """Mark the array as started on `node`, or on all nodes if `node` is None."""
     if node is None:
         limited = state.started_on or state.stopped_on or not state.active
         return replace(state, active=True, started_on=(), stopped_on=()) if limited else state
@@ -23,7 +23,7 @@ def with_node(state: ArrayState, node: NodeId | None) -> ArrayState:
 
 
 def without_node(state: ArrayState, node: NodeId | None) -> ArrayState:
-    """The array stopped on this node, or on all nodes for None."""
+    """Mark the array as stopped on `node`, or on all nodes if `node` is None."""
     if node is None or state.started_on == (node,):
         return replace(state, active=False, readonly=False, started_on=(), stopped_on=())
     if not state.is_started_on(node):
@@ -34,6 +34,6 @@ def without_node(state: ArrayState, node: NodeId | None) -> ArrayState:
 
 
 def is_last_node(state: ArrayState, node: NodeId, data_nodes: Iterable[NodeId]) -> bool:
-    """Whether no other node runs the array, or would run it when it comes up."""
+    """Return whether no other node runs the array, or would run it after booting."""
     others = {*data_nodes, *(life.node for life in state.running)} - {node}
     return not any(map(state.is_started_on, others))

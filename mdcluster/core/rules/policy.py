@@ -1,7 +1,7 @@
-"""How the commit pipeline treats each kind of change: one row per class of `model.Change`.
+"""The commit pipeline's policy for each kind of change: one row per class of `model.Change`.
 
-A row says when a change may run and how it is recorded. Its effect on the state is in
-`arrays.py` and `voters.py`; the round it needs first is in `leader/preparing.py`.
+A row says when a change may run and how it is recorded. `arrays.py` and `voters.py` compute the
+change's effect on the state, and `leader/preparing.py` chooses its round.
 """
 
 from collections.abc import Callable
@@ -16,27 +16,27 @@ class Policy(Flag):
 
     NONE = 0
     RECORD_NOOP = auto()
-    """Committed even if it changes nothing, so that a late retry cannot undo a later command."""
+    """Even a no-op is committed, so that a late retry cannot undo a later command."""
     UNTRACKED = auto()
-    """Frequent and never retried: its id must not push others out of `Entry.recent`."""
+    """The change is safe to repeat, so its ID is left out of the bounded `Entry.recent` list."""
     PROBE_FIRST = auto()
-    """Not refused before its probe round, which may order the proposer to leave instead."""
+    """The change is validated only after its probe round, which may make the proposer leave."""
     NEEDS_APPLIED = auto()
-    """Waits until every node has applied the array's earlier commits."""
+    """The change waits until every node has applied the array's earlier commits."""
     NEEDS_SETTLED_SIZE = auto()
-    """Waits until a resize, or a new bitmap, has reached every node."""
+    """The change waits until a resize or a new bitmap has reached every node."""
     CHANGES_VOTERS = auto()
-    """Waits until a quorum of the new voters has stored every committed entry."""
+    """The change waits until a quorum of the new voters has stored every committed entry."""
     STOPS_SYNC = auto()
-    """Waits for a bitmap resync to end, and halts any other sync before it is committed."""
+    """The change waits for a bitmap resync to end, and halts any other sync before its commit."""
     SAVES_CHECKPOINT = auto()
-    """May interrupt a sync: the position is saved in the same commit."""
+    """The change may interrupt a sync, so the same commit saves the sync's position."""
     NEEDS_SYNC = auto()
-    """Leads to copying: refused while the array is paused or read-only."""
+    """The change leads to a sync, so it is refused while the array is paused or read-only."""
     ALLOWED_IF_RELEASED = auto()
-    """Accepted for an array that is being given back to plain md."""
+    """The change is accepted even while the array is being converted to plain md."""
     NEEDS_IDLE = auto()
-    """Refused during a sync, except for the repair after a crash, which is interrupted first."""
+    """The change interrupts a background repair, and is refused during any other sync."""
 
 
 def _pause(change: model.SetPaused) -> Policy:
@@ -109,6 +109,6 @@ POLICIES: Final[dict[type, Policy | Callable[[Any], Policy]]] = {
 
 
 def policy_of(change: model.Change) -> Policy:
-    """The rules for this change; a row is a function where they depend on its fields."""
+    """Return the change's policy. A row is a function if the policy depends on its fields."""
     row = POLICIES[type(change)]
     return row if isinstance(row, Policy) else row(change)

@@ -1,13 +1,13 @@
-"""Whether a failed member can return by the bitmaps, and into which role. Pure.
+"""Rules for re-adding a failed member by the bitmaps, and the role that it gets.
 
-* The bitmaps cover a member until every role has a member again: md then clears bits (raid1.c,
-  R1BIO_Degraded). A raid10 member must return to its own role, which feature level 5 records.
-* A member that fails during its recovery keeps what it has. It later gets the dirty chunks, and
-  everything from `resume_sectors` on if that was a full recovery.
-* An `unverified` member may differ in unfinished writes that have no bit (crash_repair.py), so a
-  repair follows its return. Reads and the repair use the first copy, and what applications have
-  read must not change. So the member must return behind a survivor, or be recovered in full. The
-  survivors of a raid1 close ranks to make room for it.
+* The bitmaps cover a member until every role is filled again, when md clears bits (raid1.c,
+  `R1BIO_Degraded`). A raid10 member must return to its own role, which feature level 5 records.
+* A member that fails during its recovery keeps its progress. It later gets the dirty chunks and,
+  if the recovery was a full one, everything from `resume_sectors` on.
+* An `unverified` member may differ in unfinished writes that have no bit (`crash_repair.py`), so a
+  repair follows its return. Reads and the repair use the first copy, and data that applications
+  have read must not change. So the member needs a later role than a survivor, or a full recovery.
+  A raid1 first moves its survivors to the lowest roles (`CloseRanks`).
 """
 
 from dataclasses import replace
@@ -24,10 +24,10 @@ SITES_LEVEL = 5
 
 
 def at_failure(state: ArrayState, member: Member, change: FailMember, level: int) -> Member:
-    """The member with the marks that its return will need."""
+    """Return the failing member with the fields that decide how it can be re-added."""
     resyncs, dirty = state.resync_sectors is not None, any(slot.dirty for slot in state.slots)
     if level < SITES_LEVEL:
-        # Where all lives have ended, they are taken to have ended at once.
+        # If no node runs the array, all are assumed to have crashed at the same time.
         equal = member.state is MemberState.IN_SYNC and not (resyncs or (dirty and state.running))
         return replace(member, by_bitmap=equal and not change.rewritten)
     site_loss = member.site_loss or change.site_loss or (change.io_error and dirty)
@@ -51,13 +51,15 @@ def at_failure(state: ArrayState, member: Member, change: FailMember, level: int
 
 
 def left_at(member: Member, projected: Stamp) -> Stamp:
-    """The commit that a failing member shows at least. One that fails as it returns may never have
-    been written to, and must not be taken for an old copy of itself."""
+    """Return the lowest commit version that a failing member's superblock can show.
+
+    A member that fails right after a re-add may not have been written to, so it keeps its value.
+    """
     return member.left_at if projected <= member.returned_after else max(member.left_at, projected)
 
 
 def is_covered(state: ArrayState, member: Member) -> bool:
-    """Whether the bitmaps, if they have covered this faulty member so far, still do."""
+    """Return whether the bitmaps still record the writes that this faulty member misses."""
     vacant = vacant_roles(state)
     if not (state.trusts_bitmap and vacant):
         return False
@@ -67,14 +69,14 @@ def is_covered(state: ArrayState, member: Member) -> bool:
 
 
 def needs_add(state: ArrayState, device: DeviceId, cause: str) -> Reason:
-    """The refusal of a member that can return only as a new one."""
+    """Return the refusal for a member that needs `--add` and a full recovery."""
     remove = ("--remove", device) if state.member(device) else ()
     cure = mdcadm(state.name, *remove, "--add", DEVICE)
     return Reason(Code.CONFLICT, cause, Hint("for a full recovery, run ", cure))
 
 
 def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
-    """The role to which a faulty member returns, or why it cannot."""
+    """Return the role for a re-added member, or the reason for a refusal."""
     vacant = free_roles(state)
     if not vacant:
         return needs_add(state, member.device, f"{refused}: its role was taken over")
@@ -94,7 +96,7 @@ def role_for(state: ArrayState, member: Member, refused: str) -> int | str:
 
 
 def on_return(state: ArrayState, member: Member) -> ArrayState:
-    """The state in which the member recovers in its role."""
+    """Start a member's recovery, and decide between the bitmaps and a full recovery."""
     from_start = member.full_recovery and not member.resume_sectors
     if from_start or (member.unverified and not _is_behind(state, member.role)):
         member = replace(member, by_bitmap=False)
@@ -104,14 +106,14 @@ def on_return(state: ArrayState, member: Member) -> ArrayState:
 
 
 def _is_behind(state: ArrayState, role: int) -> bool:
-    """Whether all data of this role has an earlier copy in sync."""
+    """Return whether all data of this role has an in-sync copy that comes earlier in copy order."""
     held = {m.role for m in state.in_sync}
     orders = copy_orders(state.level, state.layout, state.raid_disks)
     return all(held.intersection(one[: one.index(role)]) for one in orders if role in one)
 
 
 def must_close_ranks(state: ArrayState) -> bool:
-    """Whether an unverified member of a raid1 is out, and a vacant role comes first."""
+    """Return whether a raid1's roles must be compacted, so an unverified member is not first."""
     if state.level != 1 or state.snapshot is not None or 0 not in vacant_roles(state):
         return False
     if any(m.state is MemberState.RECOVERING for m in state.members):

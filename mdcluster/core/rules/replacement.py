@@ -1,12 +1,9 @@
-"""A spare that takes over the role of a member which stays in use meanwhile: --replace. Pure.
+"""`--replace`: a spare takes over from a member that stays in use, like md's `want_replacement`.
 
-Rules of this file (as md's want_replacement):
-
-* The replacement has the role of the member it replaces, as RECOVERING: written everywhere, read
-  nowhere, filled by the same passes as any other. The array is not degraded by it.
-* In the commit that takes it in, the member it replaces becomes faulty.
-* If that one fails before, the replacement goes on as what recovers the role. If the replacement
-  fails, nothing has changed for the other.
+* The replacement recovers in the same role as the old member, so the array is not degraded.
+* The commit that activates the replacement also fails the old member.
+* If the old member fails first, the replacement continues as an ordinary recovery. If the
+  replacement fails, the old member is unaffected.
 """
 
 from dataclasses import replace
@@ -17,7 +14,7 @@ from mdcluster.core.reasons import Code, Reason
 
 
 def replacement_for(state: ArrayState, change: ReplaceMember) -> Member | str:
-    """The spare as it is to be from now on (or is already), or why there is none."""
+    """Return the chosen spare as a recovering replacement, or the reason for a refusal."""
     refused = f"{state.name}: cannot replace {change.device}"
     old = state.member(change.device)
     if old is None:
@@ -49,19 +46,19 @@ def _replacement_at(state: ArrayState, role: int) -> Member | None:
 
 
 def inherit(state: ArrayState, gone: Member) -> ArrayState:
-    """A member in sync is gone: what was to replace it recovers its role."""
+    """Turn the replacement of the failed member `gone`, if any, into an ordinary recovery."""
     heir = _replacement_at(state, gone.role)
     return state if heir is None else state.with_member(replace(heir, replacement=False))
 
 
 def retire(state: ArrayState, new: Member) -> ArrayState:
-    """The replacement is complete: the member it replaces is faulty."""
+    """Fail the member that `new` has finished replacing."""
     old = next(m for m in state.in_sync if m.role == new.role)
     return state.with_member(replace(old, role=-1, state=MemberState.FAULTY))
 
 
 def replacement_problem(state: ArrayState, member: Member) -> str:
-    """Why this member cannot be a replacement as it stands there ('' if it can)."""
+    """Return why the member is not a valid replacement in this state, or ''."""
     if member.state is not MemberState.RECOVERING or member.by_bitmap:
         return f"a replacement that is {member.state}"
     same = [m for m in state.members if m.role == member.role and m is not member]

@@ -1,19 +1,14 @@
-"""More or fewer members, more of each member: --grow, as changes of an array's state. Pure.
+"""State transitions for `--grow --raid-devices` and `--grow --size`.
 
-Rules of this file:
-
-* Nothing is moved: a raid1 has the same data in every role, and a larger component begins as the
-  smaller one did. What would have to be moved is refused.
-* Roles of a raid1 say nothing but who is read first. When their number changes, the members close
-  ranks, as the kernel's do (drivers/md/raid1.c, raid1_reshape): those in use keep their order. So
-  that every node does the same, the change starts from a state that all have applied
-  (see evaluation.py), without a pass under way and without a faulty member in between.
-* A size changes in two commits. While not every node knows the new one, applications see the
-  smaller of both and md uses the larger: nobody writes where another node could not hold its
-  writes yet, or not any more. Only then all of it is used and seen (SettleSize).
-* What a growth adds is resynced by position, also where the array had been before it shrank. What
-  is cut off is not erased: a growth brings it back, as far as the first member still has it.
-* The bitmap slots stay where they are: the array grows as far as they reach.
+* No data is moved. A reshape that would move data is refused.
+* When the number of raid1 roles changes, the members in use take the lowest roles in their current
+  order, as in the kernel (drivers/md/raid1.c, `raid1_reshape`). To give the same result on every
+  node, this needs a state that all nodes have applied, with no sync and no faulty member.
+* A resize takes two commits. Until `SettleSize`, applications see the smaller size and md uses the
+  larger. So no node writes to a range that another node could not suspend.
+* New space is always resynced. A shrink erases nothing, so growing again brings back the data that
+  the first member still has.
+* The bitmap slots do not move, so their size limits the growth.
 """
 
 from dataclasses import replace
@@ -40,7 +35,6 @@ from mdcluster.core.rules.statecheck import SECTORS_MAX, level_problem
 
 
 def set_raid_disks(state: ArrayState, change: SetRaidDisks, force: bool) -> ArrayState | str:
-    """The state with so many roles, or why not."""
     wanted = change.raid_disks
     if wanted == state.raid_disks:
         return state
@@ -91,7 +85,6 @@ def _under_way(state: ArrayState) -> str:
 
 
 def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
-    """The state with so much of each member used, or why not."""
     size = change.size_sectors
     if size == state.size_sectors:
         return state
@@ -105,11 +98,11 @@ def set_size(state: ArrayState, change: SetSize) -> ArrayState | str:
 
 
 def _with_room(state: ArrayState, before: ArrayState) -> ArrayState:
-    """What is new is equal nowhere."""
+    """Schedule a resync of the space that a resize has added."""
     members = tuple(
         replace(m, by_bitmap=m.by_bitmap and m.state is not MemberState.FAULTY)
         for m in state.members
-    )  # one that is faulty has nothing of what is new, and no bit says so
+    )  # a faulty member lacks the new space, and no bitmap bit records that
     resync = unequal_from_sectors(before)
     return look_again(replace(state, resync_sectors=resync, members=members, removed=()))
 
@@ -146,5 +139,5 @@ def _size_problem(state: ArrayState, size: int) -> str:
 
 
 def settle_size(state: ArrayState) -> ArrayState:
-    """There is one size only."""
+    """Finish a resize by dropping the previous size."""
     return state if state.former_sectors is None else replace(state, former_sectors=None)

@@ -1,8 +1,8 @@
-"""Voters whose keys are revoked. Pure.
+"""Voters whose keys are revoked.
 
-A revoked node has no links, but it still reaches the witness, which knows nothing of keys. If the
-two are a quorum, it is elected whenever the writer is away, and fences the trusted nodes. So its
-line is unbound, as for a node that was never seen, until it connects with a new key.
+A revoked node has no links, but can still reach the witness, which does not check keys. If the two
+form a quorum, the node could be elected and fence the trusted nodes. So the voter is unbound from
+its node UUID, and has no vote until it connects with a new key.
 """
 
 from collections.abc import Container
@@ -12,7 +12,7 @@ from mdcluster.core.model import BindVoter, ClusterState, NodeId, Voter
 
 
 def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:
-    """Whether the voters with these names, and the witness, can elect a writer."""
+    """Return whether the named voters, together with the witness, can elect a writer."""
     nodes = {voter.node for voter in cluster.voters if voter.node and voter.name in names}
     if cluster.witness:
         nodes.add(cluster.witness.id)
@@ -20,7 +20,7 @@ def have_quorum(cluster: ClusterState, names: Container[str]) -> bool:
 
 
 def electable(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
-    """The revoked voters, if the witness could make one of them the writer."""
+    """Return the revoked voters if they form a quorum with the witness, else an empty list."""
     if cluster.witness is None or not have_quorum(cluster, revoked):
         return []
     return [voter for voter in cluster.voters if voter.node and voter.name in revoked]
@@ -28,5 +28,5 @@ def electable(cluster: ClusterState, revoked: Container[str]) -> list[Voter]:
 
 def next_unbinding(cluster: ClusterState, revoked: Container[str]) -> BindVoter | None:
     voters = electable(cluster, revoked)
-    # The first half of a re-admission, with no node to follow.
+    # `replace=True` unbinds the voter, and the empty node ID binds no successor.
     return BindVoter(voters[0].name, NodeId(""), replace=True) if voters else None

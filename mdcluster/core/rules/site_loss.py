@@ -1,8 +1,8 @@
-"""A node and members that are lost together (docs/adr/0027-site-loss.md). Pure.
+"""The state after a node and some members are lost together (docs/adr/0027-site-loss.md).
 
-The survivors go on once the node can complete no write, although its writes may still reach the
-lost members. `ArrayState.unfenced` records each such pair. While it does, the device is neither
-re-added, erased nor reused.
+The survivors continue once the node can complete no write, although its writes may still reach the
+lost members. `ArrayState.unfenced` lists each such pair of node and device. A listed device cannot
+be re-added, erased or reused.
 """
 
 from collections.abc import Container
@@ -27,7 +27,7 @@ def settle_fence(state: ArrayState, change: SettleFence) -> ArrayState:
 
 
 def unfenced_problem(state: ArrayState, device: DeviceId) -> str:
-    """Why the device cannot be used yet; '' if it can."""
+    """Return a refusal if a lost node may still write to the device, else ''."""
     if any(one == device for _, one in state.unfenced):
         return "a lost node may still write to it; see mdcadm --why"
     return ""

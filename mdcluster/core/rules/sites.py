@@ -1,7 +1,7 @@
-"""A copy of every block at each site. Pure.
+"""Placement rules that keep a copy of every block at each site.
 
-The sites of an array are those of its members, faulty ones and spares included. So the role of a
-lost site's member stays vacant until that member is removed. A member without a site fits anywhere.
+An array's sites are those of all its members, including faulty members and spares. So a lost site's
+role stays vacant until its member is removed. A member without a site can take any role.
 """
 
 from collections.abc import Iterable
@@ -24,7 +24,7 @@ def sites_of(members: Iterable[Member | NewMember]) -> frozenset[str]:
 
 
 def without_full_copy(state: ArrayState) -> tuple[str, ...]:
-    """The sites of the array whose members in sync lack some of its data."""
+    """Return the array's sites whose in-sync members lack some of its data."""
     sets = data_sets(state.level, state.layout, state.raid_disks)
     lacking = (
         sites_of(state.members) - sites_of(m for m in state.in_sync if m.role in roles)
@@ -34,7 +34,7 @@ def without_full_copy(state: ArrayState) -> tuple[str, ...]:
 
 
 def indispensable_sites(state: ArrayState) -> list[str]:
-    """The sites whose loss would take every copy in sync of some data."""
+    """Return the sites that have the only in-sync copies of some data."""
     return [
         site
         for site in sorted(sites_of(state.members))
@@ -43,7 +43,7 @@ def indispensable_sites(state: ArrayState) -> list[str]:
 
 
 def misfit(state: ArrayState, new: Member) -> str:
-    """Why this member would take a role that another site needs; '' if it would not."""
+    """Return a refusal if the member would take a role that another site needs, else ''."""
     for roles in data_sets(state.level, state.layout, state.raid_disks) if new.site else ():
         if new.role not in roles:
             continue
@@ -59,7 +59,7 @@ def misfit(state: ArrayState, new: Member) -> str:
 
 
 def placement_problem(change: CreateArray) -> str:
-    """Why the loss of one site would take all copies of some data; '' if it would not."""
+    """Return a refusal if some data would have all its copies at one site, else ''."""
     active = sorted((m for m in change.members if m.role >= 0), key=lambda m: m.role)
     sites = sorted(sites_of(active))
     if len(active) < change.raid_disks or not all(m.site for m in active):

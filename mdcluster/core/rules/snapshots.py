@@ -1,8 +1,8 @@
-"""Splitting a raid1 member off as a snapshot: `--split` and `--rejoin`. Pure.
+"""Splitting a raid1 member off as a snapshot: `--split` and `--rejoin`.
 
-A split is a member failure with a name. A node that drops a member completes no write until all
-nodes have dropped it, so the member holds one point in time (docs/adr/0020). It stays in the array
-as FAULTY, which keeps every other array and `--zero-superblock` away from it.
+A split is committed as a member failure. A node that drops a member completes no write until all
+nodes have dropped it, so the member shows one point in time (docs/adr/0020). The member stays in
+the array as faulty, which protects it from other arrays and from `--zero-superblock`.
 """
 
 from collections.abc import Iterable
@@ -40,7 +40,7 @@ _GONE = Reason(Code.NOT_FOUND, "the snapshot no longer exists")
 def new_snapshot(
     state: ArrayState, change: SplitMember, others: Iterable[ArrayState], force: bool
 ) -> Snapshot | str:
-    """The snapshot that this split makes, or why it is refused."""
+    """Return the snapshot that this split creates, or the reason for a refusal."""
     member, context = state.member(change.device), f"cannot split {state.name}"
     if problem := name_problem(change.name):
         return prefixed(context, Reason(Code.INVALID, problem))
@@ -79,7 +79,7 @@ def in_the_way(snapshot: Snapshot) -> Reason:
 
 
 def snapshot_refusal(state: ArrayState, change: ArrayChange, force: bool) -> str:
-    """Why this change would harm the array's snapshot or its readers, or ''."""
+    """Return a refusal if the change would harm the array's snapshot or its readers, else ''."""
     if isinstance(change, ReAddMember | ForgetSnapshot) and change.snapshot is not None:
         return _end_problem(state, change.snapshot, force)
     takes = isinstance(change, ReAddMember | RemoveMember) and state.is_split(change.device)
@@ -100,7 +100,7 @@ def _end_problem(state: ArrayState, uuid: ArrayId, force: bool) -> str:
 
 
 def free_roles(state: ArrayState) -> tuple[int, ...]:
-    """Vacant roles, except the snapshot's: with that one filled, md would clear the bitmaps."""
+    """Return the vacant roles except the snapshot's. Filling that would let md clear bits."""
     reserved = state.snapshot.role if state.snapshot else None
     return tuple(role for role in vacant_roles(state) if role != reserved)
 
@@ -128,7 +128,7 @@ def set_reader(state: ArrayState, change: SetSnapshotReader) -> ArrayState | str
 
 
 def without_snapshot(state: ArrayState, *, by_bitmap: bool = False) -> ArrayState:
-    """The member is an ordinary faulty one from now on."""
+    """End the snapshot, and keep its disk as an ordinary faulty member."""
     member = state.member(state.snapshot.device) if state.snapshot else None
     assert member is not None
     member = replace(member, by_bitmap=by_bitmap and member.by_bitmap)
@@ -136,7 +136,7 @@ def without_snapshot(state: ArrayState, *, by_bitmap: bool = False) -> ArrayStat
 
 
 def snapshot_array(state: ArrayState) -> ArrayState:
-    """The snapshot as an array of one member, for drivers and reports. Never committed."""
+    """Return the snapshot as a one-member array for drivers and reports. It is never committed."""
     snapshot = state.snapshot
     member = state.member(snapshot.device) if snapshot else None
     assert snapshot is not None and member is not None

@@ -1,6 +1,4 @@
-"""Is the state of an array consistent in itself? For states from a disk or a peer, and as
-an assertion after every change. Pure.
-"""
+"""Consistency checks for array states, whether from a disk, a peer or a change."""
 
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
@@ -27,17 +25,17 @@ from mdcluster.core.rules.geometry import (
 from mdcluster.core.rules.replacement import replacement_problem
 
 SLOTS_MAX = NODES_MAX + 8
-"""Bitmap slots on each member: one per running life, and some that wait for their resync."""
+"""Limit on assigned bitmap slots: one per running node, plus eight for slots awaiting a resync."""
 
 AREA_SLOTS_MAX = 64
-"""Bitmap slots there is room for in the largest cluster area."""
+"""Number of bitmap slots that fit into the largest cluster area."""
 
 NUMBERS_MAX = 1920
-"""dev_roles of a v1.2 superblock: (4096 - 256) / 2 entries (drivers/md/md.c, super_1_load)."""
+"""Entries in `dev_roles` of a v1.2 superblock: (4096 - 256) / 2 (md.c, `super_1_load`)."""
 
 CHUNK_MIN_SECTORS = 8
 NAME_MAX = 32
-"""set_name of a v1.2 superblock, in bytes."""
+"""Size of `set_name` in a v1.2 superblock, in bytes."""
 
 SECTORS_MAX = 1 << 55
 MISMATCHED_MAX = SECTORS_MAX * MEMBERS_MAX
@@ -47,7 +45,7 @@ _T = TypeVar("_T")
 
 
 def name_problem(name: str) -> str:
-    """Why an array cannot have this name ('' if it can); it becomes a file name."""
+    """Return why the name is invalid, or ''. An array's name is also used as a file name."""
     if not name or len(name) > NAME_MAX:
         return f"an array name must have 1 to {NAME_MAX} characters, not {len(name)}"
     if not all(c.isascii() and (c.isalnum() or c in _NAME_MARKS) for c in name):
@@ -58,7 +56,7 @@ def name_problem(name: str) -> str:
 
 
 def level_problem(level: int, layout: int, chunk_sectors: int, raid_disks: int) -> str:
-    """Why there can be no array of this shape ('' if there can)."""
+    """Return why this combination of level, layout, chunk size and disks is invalid, or ''."""
     if level not in (1, 10):
         return f"level {level} is not supported: use raid1 or raid10"
     least = 1 if level == 1 else 2
@@ -93,7 +91,7 @@ def bitmap_problem(bitmap_chunk_sectors: int) -> str:
 
 
 def validate(state: ArrayState) -> list[str]:
-    """All that is wrong with the state, in words; empty if it is consistent."""
+    """Return a description of each inconsistency in the state."""
     problems = [
         name_problem(state.name) or name_problem(state.set_name or state.name),
         level_problem(state.level, state.layout, state.chunk_sectors, state.raid_disks),
@@ -101,7 +99,7 @@ def validate(state: ArrayState) -> list[str]:
     ]
     found = [problem for problem in problems if problem]
     if found:
-        return found  # what follows reckons with these
+        return found  # the remaining checks need a valid geometry
     return [*_size_problems(state), *_member_problems(state), *_run_problems(state)]
 
 

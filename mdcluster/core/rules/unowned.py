@@ -1,8 +1,8 @@
-"""Syncs of an exclusive array that has no owner. Pure.
+"""Syncs of an exclusive array that has no owner.
 
-The writer runs such an array `sync_only`. It is listed in `running`, so every rule about fencing
-and bitmaps applies, but its device has a size of zero. It is no owner: it stops before any
-activation, and reports show the array as not activated (docs/adr/0019).
+The writer runs such an array as `sync_only`, with a device size of zero. The writer is listed in
+`running`, so all rules for fencing and bitmaps apply. But it is not an owner: it stops the array
+before any activation, and reports show the array as not activated (docs/adr/0019).
 """
 
 from dataclasses import replace
@@ -27,15 +27,15 @@ UNOWNED_LEVEL: Final = 5
 
 
 def is_unowned(state: ArrayState, level: int) -> bool:
-    """Whether the writer looks after the array: it has no owner, and nobody ran --stop."""
+    """Return whether the array is exclusive, has no owner, and was not stopped with `--stop`."""
     idle = state.sync_only or not state.active
     return level >= UNOWNED_LEVEL and state.exclusive and idle and not state.kept_stopped
 
 
 def is_sync_due(state: ArrayState, level: int) -> bool:
-    """Whether the writer has to start the array.
+    """Return whether the writer has to start this unowned array for a sync.
 
-    While a member is away, each stop leaves a dirty slot, so those alone start nothing.
+    While a member awaits a re-add, every stop leaves a dirty slot, so dirty slots are ignored.
     """
     if not is_unowned(state, level) or state.still:
         return False
@@ -46,7 +46,7 @@ def is_sync_due(state: ArrayState, level: int) -> bool:
 
 
 def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bool:
-    """Whether the change is a check or repair that starts the array in the same commit."""
+    """Return whether the change is a check or repair that must also start an unowned array."""
     if not (isinstance(change, BeginSync) and change.kind in LOOKING and not change.background):
         return False
     if state is None or state.active or not is_unowned(state, level):
@@ -55,7 +55,7 @@ def starts_for_check(state: ArrayState | None, change: Change, level: int) -> bo
 
 
 def needs_stopped(change: Change) -> bool:
-    """Whether a `sync_only` array has to stop before this change."""
+    """Return whether a `sync_only` array has to stop before this change."""
     if isinstance(change, StartArray):
         return not change.sync_only
     if isinstance(change, SetExclusive):
@@ -64,5 +64,5 @@ def needs_stopped(change: Change) -> bool:
 
 
 def as_reported(state: ArrayState) -> ArrayState:
-    """The state as commands and reports see it: a `sync_only` array is not activated."""
+    """Return the state for commands and reports, which show a `sync_only` array as stopped."""
     return replace(state, active=False, running=(), started_on=()) if state.sync_only else state

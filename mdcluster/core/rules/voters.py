@@ -1,8 +1,8 @@
-"""Changes of the cluster entry: voters, released arrays. Pure: change -> new state, or why not.
+"""State transitions of the cluster entry: voters, tombstones, former writers and restarts.
 
-Rules of this file: one voter comes or goes per change, so that any majority of the old set
-meets any majority of the new one (Ongaro 2014, section 4.1); the last voter never goes; a
-UUID is bound to at most one line.
+Each change adds or removes at most one vote, so every majority of the old set overlaps every
+majority of the new set (Ongaro 2014, section 4.1). The last voter is never removed. A node UUID is
+bound to at most one voter.
 """
 
 from dataclasses import replace
@@ -37,10 +37,9 @@ from mdcluster.core.rules.witness import is_single_step
 
 
 def birth(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
-    """The first cluster entry: every line bound to the node that voted there.
+    """Return the bootstrap cluster entry, with each voter bound to its node UUID.
 
-    names: node -> line, of all voters (the birth needs them all). seed: what makes the UUID of
-    this cluster differ from any other's.
+    `names` maps UUIDs to names, and must cover all voters. `seed` makes the cluster's UUID unique.
     """
     at_line = {name: node for node, name in names.items()}
     voters = tuple(Voter(v.name, at_line[v.name], v.priority) for v in proposal.voters)
@@ -50,7 +49,7 @@ def birth(proposal: ClusterState, names: dict[NodeId, str], seed: str) -> Entry:
 
 
 def change_voters(state: ClusterState, change: VoterChange) -> ClusterState | Refused:
-    """The voter set after the change, the same object if it changes nothing, or a refusal."""
+    """Return the new cluster state, the same object if nothing changes, or a refusal."""
     if isinstance(change, AddVoter):
         return _add(state, change)
     if isinstance(change, RemoveVoter):
@@ -116,14 +115,14 @@ def _bind(state: ClusterState, change: BindVoter) -> ClusterState | Refused:
 
 
 def _unbind(state: ClusterState, voter: Voter) -> ClusterState | Refused:
-    """A re-admission is two changes: the old node goes, then the new one is bound when seen."""
+    """Unbind the voter's old node UUID. A second change binds the new UUID once it connects."""
     if sum(v.node is not None for v in state.voters) == 1:
         return Refused(f"cannot re-admit {voter.name}: it is the only voter")
     return _with(state, replace(voter, node=None))
 
 
 def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
-    """The array's entries up to this stamp are void from now on; the oldest such word may go."""
+    """Add a tombstone that voids the array's entries. A full list drops its oldest tombstone."""
     if any(g.array == change.array and g.stamp >= change.stamp for g in state.gone):
         return state
     others = (g for g in state.gone if g.array != change.array)
@@ -133,7 +132,7 @@ def forget_array(state: ClusterState, change: ForgetArray) -> ClusterState:
 
 
 def with_writer(cluster: ClusterState, life: Life, finished: Life | None = None) -> ClusterState:
-    """finished: the writer that has transferred the role, which it does after its last write."""
+    """List `life` as a writer. Unlist `finished`, which transferred the role after its writes."""
     if cluster.level < ForgetWriter.SINCE:
         return cluster
     others = (one for one in cluster.writers if one not in (life, finished))
@@ -141,7 +140,7 @@ def with_writer(cluster: ClusterState, life: Life, finished: Life | None = None)
 
 
 def with_restart(cluster: ClusterState, change: SetRestart) -> ClusterState:
-    """A delayed proposal of an earlier daemon undoes nothing that a later one has announced."""
+    """Record or withdraw an announced restart. Late proposals of earlier daemons are ignored."""
     new = change.restart
     old = cluster.restart_of(new.life)
     if (old is None and not new.window_ms) or (old is not None and old.start >= new.start):

@@ -1,7 +1,7 @@
-"""How many votes the witness has, and the steps by which that changes.
+"""The witness's number of votes, and the steps that change it.
 
-Weighted majorities that differ by one vote intersect, as those that differ by one voter do. So
-a witness comes and goes with no vote, and gains or loses one per commit.
+Weighted majorities that differ by one vote always overlap. So a witness is added and removed with
+zero votes, and gains or loses one vote per commit.
 """
 
 from dataclasses import replace
@@ -10,12 +10,12 @@ from mdcluster.core.model import ClusterState, Witness
 
 
 def target_votes(hosts: int, last_man_standing: bool) -> int:
-    """A tie-breaker for an odd number of hosts would only raise the quorum."""
+    """Return the witness's votes. An odd number of hosts needs no tie-breaker."""
     return hosts - 1 if last_man_standing else 1 - hosts % 2
 
 
 def next_step(cluster: ClusterState, wanted: Witness | None) -> Witness | None:
-    """The witness after one more commit on the way to `wanted`, whose own votes are ignored."""
+    """Return the witness after the next commit towards `wanted`. `wanted.votes` is ignored."""
     present = cluster.witness
     if present is None or wanted is None or present.id != wanted.id:
         if present is not None and present.votes:
