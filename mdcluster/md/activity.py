@@ -1,4 +1,4 @@
-"""A driver's own counts of an array's requests on this node, from which its health is judged."""
+"""Per-array request counts that a driver keeps on this node, for health reports."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -10,9 +10,9 @@ from mdcluster.md.io_counters import IoCounters
 
 @dataclass(slots=True)
 class RequestCounts:
-    """Requests of applications. completed and in_flight: reads, then all others.
+    """Counts of application requests, as [reads, all other requests].
 
-    Failed requests count as completed too. error: why the latest one failed.
+    Failed requests also count as completed. `error` is the reason for the latest failure.
     """
 
     completed: list[int] = field(default_factory=lambda: [0, 0])
@@ -29,14 +29,14 @@ class RequestCounts:
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """A sample. refuses: why the driver fails requests without counting them, or ''."""
+    """A sample of an array's request counts and of its members' I/O counters."""
 
     requests: RequestCounts
     members: Mapping[DeviceId, IoCounters]
-    refuses: str = ""
+    refuses: str = ""  # why the driver fails requests without counting them, or ''
 
 
 @runtime_checkable
 class SampledDriver(Protocol):
     def activity(self, array: ArrayId) -> Activity:
-        """Raises DriverError if the array does not run here. Never waits for a device."""
+        """Sample the counts without blocking. Raise DriverError if the array is not running."""

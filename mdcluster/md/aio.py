@@ -1,7 +1,7 @@
-"""Linux native AIO: many small reads and writes for two system calls. Blocking.
+"""A blocking wrapper of Linux native AIO, which runs a batch of small requests in two system calls.
 
-A killed process's requests are waited for only when its address space goes; `ProcessLock` lasts
-until then. No maintained library offers these calls without an event loop of its own.
+The kernel waits for a killed process's requests only when it frees the address space, so
+`ProcessLock` lasts until then. No maintained library offers AIO without its own event loop.
 """
 
 import ctypes
@@ -14,14 +14,13 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 BATCH_MAX: Final = 16
-_SYSCALLS: Final = {  # io_setup, io_submit, io_getevents
+_SYSCALLS: Final = {  # the system call numbers of io_setup, io_submit and io_getevents
     "x86_64": (206, 209, 208),
     "aarch64": (0, 2, 4),
 }.get(os.uname().machine if sys.maxsize > 1 << 32 else "")
-_IOCB: Final = struct.Struct(
-    "<Q8xHxxIQQq16x"
-)  # linux/aio_abi.h: tag, opcode, fd, buffer, length, offset
-_EVENT: Final = struct.Struct("<Q8xq8x")  # tag, result
+# `struct iocb` of linux/aio_abi.h, with tag, opcode, fd, buffer, length and offset.
+_IOCB: Final = struct.Struct("<Q8xHxxIQQq16x")
+_EVENT: Final = struct.Struct("<Q8xq8x")  # `struct io_event`, with tag and result
 _Long: Final = ctypes.c_long
 
 _syscall = ctypes.CDLL(None, use_errno=True).syscall
@@ -37,10 +36,10 @@ class Transfer(NamedTuple):
 
 
 class Context:
-    """For one thread at a time. Never destroyed: that takes the kernel tens of milliseconds."""
+    """An AIO context for one thread at a time. It is never destroyed, as that takes tens of ms."""
 
     def __init__(self) -> None:
-        """OSError if this host has no AIO, or no more of it (fs.aio-max-nr)."""
+        """Raise OSError if this host has no AIO, or has reached fs.aio-max-nr."""
         if _SYSCALLS is None:
             raise OSError(errno.ENOSYS, "no AIO on this architecture")
         setup, self._submit, self._get_events = _SYSCALLS
@@ -54,9 +53,9 @@ class Context:
         self._events = ctypes.create_string_buffer(BATCH_MAX * _EVENT.size)
 
     def run(self, transfers: Sequence[Transfer]) -> Iterator[list[tuple[int, int]]]:
-        """Yields indexes and results (bytes, or minus errno) as they come. Use it to its end.
+        """Submit the transfers, and yield (index, byte count or -errno) pairs as they complete.
 
-        Those that the kernel did not accept are left out.
+        The caller must exhaust the iterator. Transfers that the kernel rejected yield no result.
         """
         for index, (fd, writes, offset_bytes, buffer) in enumerate(transfers):
             fields = index, writes, fd, _address(buffer), len(buffer), offset_bytes
@@ -73,7 +72,7 @@ class Context:
 
 
 class Contexts:
-    """A pool, safe in any thread. It stops growing at the first refusal."""
+    """A thread-safe pool of AIO contexts. It stops growing once the kernel refuses a context."""
 
     def __init__(self) -> None:
         self._free: list[Context] = []
@@ -100,7 +99,7 @@ def _error() -> OSError:
 def _address(buffer: memoryview) -> int:
     if not buffer.readonly:
         return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-    view = (_Long * 10)()  # a Py_buffer, which begins with the address; from_buffer would refuse
+    view = (_Long * 10)()  # A Py_buffer starts with the address. `from_buffer` needs write access.
     ctypes.pythonapi.PyObject_GetBuffer(ctypes.py_object(buffer), view, 0)
     address: int = view[0]
     ctypes.pythonapi.PyBuffer_Release(view)

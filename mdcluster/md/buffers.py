@@ -1,4 +1,4 @@
-"""Page-aligned memory for O_DIRECT. Request buffers are reused: fresh pages cost more than I/O."""
+"""Page-aligned buffers for O_DIRECT, pooled because faulting in new pages costs more than I/O."""
 
 import ctypes
 import mmap
@@ -6,20 +6,20 @@ from functools import cache
 from typing import Any, ClassVar, Final
 
 POOLED_MAX_BYTES: Final = 4 << 20
-_FREE_MAX_BYTES: Final = 32 << 20  # of each size
+_FREE_MAX_BYTES: Final = 32 << 20  # limit of the free list of each buffer size
 _FREE_MAX: Final = 128
 _free_lists: list[list[mmap.mmap]] = []
 
 
 def aligned_buffer(length_bytes: int) -> memoryview:
-    """Page-aligned zeroed memory, as O_DIRECT wants it. OSError if there is none left."""
+    """Allocate zeroed, page-aligned memory for O_DIRECT. Raise OSError if memory is exhausted."""
     return memoryview(mmap.mmap(-1, length_bytes))
 
 
 def pooled_buffer(length_bytes: int) -> memoryview:
-    """Like `aligned_buffer`, but with old content: fill all of it.
+    """Return a page-aligned buffer with stale contents, which the caller must overwrite in full.
 
-    The memory is reused only when its last view is gone, so never under a late request.
+    The memory is reused only after its last view is gone, so a timed-out request keeps its buffer.
     """
     if length_bytes > POOLED_MAX_BYTES:
         return aligned_buffer(length_bytes)
@@ -34,14 +34,16 @@ def pooled_buffer(length_bytes: int) -> memoryview:
 
 
 def release_free_buffers() -> None:
-    """Return the unused part of the pool to the system."""
+    """Return the pool's unused buffers to the operating system."""
     for free in _free_lists:
         free.clear()
 
 
 def aligned(data: bytes | bytearray | memoryview) -> memoryview:
-    """The same bytes in page-aligned memory that nobody else changes: data itself if it is a
-    read-only view of a whole `aligned_buffer` or `pooled_buffer`."""
+    """Copy `data` to page-aligned memory that no other code modifies.
+
+    A read-only view of a whole `aligned_buffer` or `pooled_buffer` is returned without copying.
+    """
     if isinstance(data, memoryview) and data.readonly:
         whole: object = data.obj
         if isinstance(whole, _Loan) and whole.length_bytes == len(data):
@@ -54,7 +56,7 @@ def aligned(data: bytes | bytearray | memoryview) -> memoryview:
 
 
 class _Loan:
-    """The object behind all views of one pooled buffer."""
+    """The owner of a pooled buffer, which it returns to the pool when the last view is gone."""
 
     free: ClassVar[list[mmap.mmap]]
     free_max: ClassVar[int]
@@ -68,7 +70,7 @@ class _Loan:
 
 @cache
 def _loan_type(size_log2: int) -> Any:
-    """A ctypes array, because before Python 3.12 a plain class cannot export a buffer."""
+    """Build a `_Loan` subclass on a ctypes array, as plain classes export no buffer before 3.12."""
     free: list[mmap.mmap] = []
     _free_lists.append(free)
     fields = {"free": free, "free_max": min(_FREE_MAX, _FREE_MAX_BYTES >> size_log2)}

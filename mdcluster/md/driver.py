@@ -1,25 +1,23 @@
-"""The md port: what mdcluster needs of an md implementation, and no more.
+"""The driver interface: the operations that mdcluster needs from an md implementation.
 
-Two drivers speak it: :mod:`mdcluster.md.embedded.driver` (user space, over files or block
-devices) and the kernel's md. Every call is one step of the recipes that md's sysfs offers
-for arrays with externally managed metadata; the semantics are those of a stock kernel:
+`mdcluster.md.kernel` and `mdcluster.md.embedded` implement it. Each call is one step that md's
+sysfs offers for arrays with external metadata, and has the semantics of a stock kernel:
 
-* an array that was started holds its writes until the first `activate`;
-* a write that meets a failing member is held until `unblock` of that member *and* `activate`;
-* `activate` is one bit: it releases every held write of the array, whatever it waits for;
-* nothing is copied while frozen; `limit_sync` is sync_max;
-* with a bitmap, a RESYNC or BITMAP starts at 0, whatever the position, and copies what is dirty
-  in the own slot, in whole chunks of the bitmap; one that was interrupted in the middle of a
-  chunk begins with all of it again (drivers/md/md-bitmap.c, md_bitmap_end_sync). The position
-  only says from where on the others hold their writes; see `next_dirty`;
-* without a bitmap, a RESYNC copies everything from its position on, and no bits can be set;
-* a RECOVER copies from the first member in sync to those that are not, and to no other; of new
-  members it begins at its position, by the bitmap perhaps at 0; where no role is vacant what it
-  has copied may be dirty no more;
-* while a member that has a role is not in sync md does nothing but RECOVER (drivers/md/md.c,
-  md_check_recovery); a BITMAP goes before that all the same, and makes this member equal as well.
+* A newly started array blocks writes until the first `activate`.
+* A write that fails on a member blocks until `unblock` of that member and `activate`.
+* `activate` applies to the whole array: it unblocks writes whichever failure they wait for.
+* A frozen array copies nothing. `limit_sync` corresponds to sync_max.
+* With a bitmap, a RESYNC or BITMAP sync ignores its start position and copies all dirty chunks of
+  this node's slot. An interrupted chunk is copied again in full (drivers/md/md-bitmap.c,
+  md_bitmap_end_sync). The position only says where other nodes suspend writes; see `next_dirty`.
+* Without a bitmap, a RESYNC copies everything from its position on, and no bits can be set.
+* A RECOVER copies from the first in-sync member to the recovering members only. For new members it
+  starts at its position, but a bitmap-based recovery may start at 0. If no role is vacant, it may
+  clear the bits of the copied chunks.
+* While a member with a role is out of sync, md runs only RECOVER (drivers/md/md.c,
+  md_check_recovery). The drivers still allow a BITMAP sync first, which also updates that member.
 
-Positions and sizes in sectors of 512 bytes. Errors are :class:`DriverError`.
+Positions and sizes are in 512-byte sectors. Failed operations raise `DriverError`.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -31,22 +29,22 @@ from mdcluster.core.ranges import Ranges
 from mdcluster.errors import MdclusterError
 
 Identity = tuple[int, int]
-"""What a path leads to: (device, inode) of a file, (0, device number) of a block device."""
+"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
 UNREADABLE_SLOT = (
     "array %s: %s: cannot read the bitmap slot at sector %d, so the whole array will be "
     "resynced; check that disk"
 )
-"""What either driver logs: see `MdDriver.merge_bits`."""
+"""The warning that both drivers log when `MdDriver.merge_bits` cannot read a bitmap slot."""
 LAST_COPY_GONE = "{} has the last copy of some data, and is gone; see mdcadm --why"
-"""Why neither driver takes a new member then: it could not apply that commit, nor any later."""
+"""The refusal of a new member while a last copy is gone, as md could not apply that commit."""
 
 
 class DriverError(MdclusterError):
-    """An md operation failed: says which array, member, operation and why."""
+    """An md operation failed. The message names the array, member, operation and cause."""
 
 
 class ArrayBusyError(DriverError):
-    """The array is open; it cannot be stopped."""
+    """The array is in use, so it cannot be stopped or made read-only."""
 
 
 class MemberLostError(DriverError):
@@ -54,7 +52,7 @@ class MemberLostError(DriverError):
 
 
 class HungError(DriverError):
-    """md will not come back from this operation, nor from others, before the host is restarted."""
+    """md is deadlocked, and neither this operation nor others will return until a reboot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,18 +78,18 @@ class ArrayStatus:
     sync_completed_sectors: int
     openers: int
     raid_disks: int
-    size_sectors: int  # used of each member (component_size)
-    shown_sectors: int  # of which applications see this much
-    shut: bool = False  # read-only for applications (`set_read_only`)
-    device: str = ""  # the kernel's name of it, if it has one
-    bitmap: bool = True  # whether writes are recorded in this node's slot
-    nbd_socket: str = ""  # where an embedded array is served
-    block_bytes: int = 0  # the logical block size that applications see; 0: unknown
-    unreadable: Ranges = ()  # as `set_unreadable` or `assemble` was told
+    size_sectors: int  # the space used on each member (md's component_size)
+    shown_sectors: int  # the part of `size_sectors` that is exposed to applications
+    shut: bool = False  # whether the array is read-only for applications (`set_read_only`)
+    device: str = ""  # the kernel's name for the array, or '' with the embedded driver
+    bitmap: bool = True  # whether writes are recorded in this node's bitmap slot
+    nbd_socket: str = ""  # the socket that serves an embedded array
+    block_bytes: int = 0  # the logical block size that applications see, or 0 if unknown
+    unreadable: Ranges = ()  # the ranges last passed to `set_unreadable` or `assemble`
 
     @property
     def clean(self) -> bool:
-        """No write is held by a failure: the condition of holds and of `activate`."""
+        """Whether no failure blocks writes, as required to confirm a `hold` or to `activate`."""
         return (
             not self.write_pending
             and self.thread_idle
@@ -101,15 +99,15 @@ class ArrayStatus:
 
 @dataclass(frozen=True, slots=True)
 class SyncStep:
-    """What one allowed stretch of a sync did.
+    """The result of one step of a sync, up to the limit that was set.
 
-    planned, copied: sectors to be copied, and copied; of a check, compared. They are equal exactly
-    if all that was to be copied was. A driver that cannot count as exactly as that makes sure by
-    what it can see, or raises. mismatched: sectors that a check or a repair found different in
-    this stretch, on each member for itself (the kernel's mismatch_cnt counts whole requests of
-    up to 64 KiB). unreadable: sectors of the array that no member in sync could supply. Unless
-    `set_unreadable` has named them all, a stretch that would bring a recovering member poison is
-    not complete, and its bits stay.
+    `planned_sectors` were due to be copied (for a check, compared). `copied_sectors` is equal only
+    if the step is complete. A driver that cannot count exactly verifies this otherwise, or raises.
+    `mismatched_sectors` sums the differences that a check or repair found on each member. The
+    kernel's mismatch_cnt counts whole requests of up to 64 KiB.
+    `unreadable` lists the array sectors that no in-sync member could supply. A step that would
+    write poison to a recovering member is incomplete, and keeps its bits, unless `set_unreadable`
+    has listed all these sectors.
     """
 
     position_sectors: int
@@ -121,69 +119,70 @@ class SyncStep:
 
 
 class DriverEvents(Protocol):
-    """Called from the driver, always on the event loop's thread."""
+    """Callbacks that the driver makes, always on the event loop's thread."""
 
     def member_failed(
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
     ) -> None:
-        """Its failed writes are held; doubt: not all of them. Told again if that comes up later."""
+        """Report a member error, and report it again if a `doubt` arises later.
+
+        Failed writes stay blocked, unless `doubt` says that md may have completed some of them.
+        """
 
 
 @runtime_checkable
 class BadSectorEvents(Protocol):
-    """A listener may have this too."""
+    """An optional extension of `DriverEvents` for bad sectors."""
 
     def bad_sectors(self, array: ArrayId, found: Ranges, device: DeviceId | None = None) -> None:
-        """These sectors of the array need a repair: a member could not read them, or they were
-        unreadable and have been rewritten. device: md has failed that member for this, which is
-        reported next."""
+        """Report array sectors that need a repair, after a read error or a write to a lost sector.
+
+        `device` is set if md has failed that member for the error; `member_failed` then follows.
+        """
 
 
 class MdDriver(Protocol):
-    """One md implementation on this host."""
+    """The operations on this host's md arrays, in the kernel or in user space."""
 
     @property
     def serial_holds(self) -> bool:
-        """Whether this node may move a hold only while no other one does (kernels before 6.7)."""
+        """Whether this node may move a suspended range only while no other does (Linux < 6.7)."""
 
     @property
     def outlives_daemon(self) -> bool:
-        """Whether arrays run on when this process ends, and are found again by `inherit`."""
+        """Whether arrays keep running after this process exits, so that `inherit` finds them."""
 
     @property
     def strangers(self) -> tuple[str, ...]:
-        """What runs here as an array of the cluster and is none that `inherit` was told of, by the
-        names that the kernel has for it; as long as it runs."""
+        """The kernel names of running cluster arrays that were not passed to `inherit`."""
 
     @property
     def in_use(self) -> dict[DeviceId, Identity]:
-        """The members that md has attached here, whoever did, but for those it was told to fail."""
+        """The members that are attached to md on this host, except those passed to `fail`."""
 
     def in_use_by(self, array: ArrayId) -> dict[DeviceId, Identity]:
-        """The part of `in_use` that belongs to one array."""
+        """Return the part of `in_use` that belongs to one array."""
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
-        """Take over, once, before anything else, what an earlier process left running here.
+        """Take over the arrays that an earlier daemon left running, and return their IDs.
 
-        states: what is known of this cluster's arrays. Returns those that were taken over, by now
-        in `arrays`: all of the states that run, for one that is not returned counts as stopped. One
-        that runs and is none of them is one of `strangers`, or taken over if the driver can. When
-        it returns, for each that was taken over:
+        Call this once, before any other method. `states` are the known arrays of this cluster.
+        Every running one is returned, because the caller treats the rest as stopped. An unknown
+        running array is taken over if possible, or listed in `strangers`. On return, in each array:
 
-        * every write is held, as by `hold` of the whole array, and no other range is asked for;
-          those in flight may still be under way (a failed one never returns before it is
-          released). Until then what was held before is held without a gap;
-        * nothing is copied, as by `stop_sync`: the last write of a copying has returned. md would
-          go on up to the last `limit_sync`;
-        * reads are pinned; nothing is released: no `unblock`, no `activate` before it is asked for;
-        * its bitmap slot, and all in it, is as it was.
+        * All writes are suspended, as by `hold` of the whole array, and the earlier suspended range
+          was never lifted in between. Writes may still be in flight, since a failed write does not
+          return until it is unblocked.
+        * Copying has stopped, as after `stop_sync`. md would continue to the last `limit_sync`.
+        * Reads are pinned, and no write has been unblocked by `unblock` or `activate`.
+        * The bitmap slot and its bits are unchanged.
 
-        Where a disk that does not answer, or a write that has failed, keeps md from the first two,
-        they are so when the first `stop_sync` returns, and nothing else may be done to it before.
+        A hung disk or a failed write can delay the first two guarantees until the first `stop_sync`
+        returns. No other call may be made on that array before then.
 
-        A member that holds writes (blocked, or with unacknowledged errors, `faulty` or not) is
-        reported once more by `member_failed`, to who listens after this. DriverError: md cannot be
-        made to hold still, or it is not known what runs; this process must not go on.
+        A member that is blocked or has unacknowledged errors, faulty or not, is reported again by
+        `member_failed` to later listeners. Raise DriverError if md cannot be quiesced or the
+        running arrays cannot be determined. The daemon must then exit.
         """
 
     async def assemble(
@@ -194,67 +193,65 @@ class MdDriver(Protocol):
         *,
         read_only: bool,
     ) -> None:
-        """Set up the array, frozen, not yet running. paths: the members to use (FAULTY and
-        missing ones are left out). slot_offset_sectors: where the own bitmap slot lies on
-        each member; -1 for none (spectators). Applications are to see `shown_sectors` of the
-        state, of the `used_sectors` of each member; `read_only` is for spectators, an
-        array that is read-only by its state has its slot all the same. Its logical block size is
-        the largest of its members', and at least the state's `block_bytes`."""
+        """Set up the array, frozen and not yet running.
+
+        `paths` omits faulty and missing members. `slot_offset_sectors` locates this node's bitmap
+        slot on each member. Spectators pass -1 and `read_only`; an array whose state is read-only
+        still has a slot. The logical block size is the largest of the members' and the state's.
+        """
 
     async def run(self, array: ArrayId) -> None:
-        """readonly -> frozen -> clean; applications may use it, writes wait for `activate`.
+        """Make the array available (readonly -> frozen -> clean). Writes wait for `activate`.
 
-        What is set between `assemble` and `run` (hold, hold_all, pin_reads) is in force before
-        the first access of an application.
+        Any `hold`, `hold_all` or `pin_reads` since `assemble` applies from the first access on.
         """
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
-        """Whether applications may write; they get an error if not, and nothing is held.
+        """Make application writes fail with an error, or allow them again. This is idempotent.
 
-        On: ArrayBusyError, and nothing is changed, while it is open, a write is not finished or a
-        failure not released; on return none is admitted any more. A sync that was started is
-        interrupted (its `limit_sync` raises). Off: writes are admitted as they would be without
-        it; holds, failures and `activate` of meanwhile count. An array that is assembled in a
-        state that is read-only begins so. The same again does nothing.
+        Switching on raises ArrayBusyError, without any change, if the array is open or has an
+        unfinished write or a pending failure. It interrupts a sync, whose `limit_sync` raises.
+        After switching off, any `hold`, failure or `activate` from the read-only period applies.
+        An array that is assembled from a read-only state starts read-only.
         """
 
     async def why_in_use(self, array: ArrayId) -> str:
-        """Why `stop` would be refused now, or ''. Changes nothing, and may overlook a user."""
+        """Return why `stop` would be refused now, or ''. The check may miss a user."""
 
     async def set_bitmap(
         self, array: ArrayId, slot_offset_sectors: int, chunk_sectors: int = 0
     ) -> None:
-        """Record writes in this slot from now on, or (-1) in none. Not while a sync is started.
+        """Record writes in this bitmap slot from now on, or in none for -1. No sync may be started.
 
-        Once a bitmap is added, every write is either complete on all members or has its bit.
-        chunk_sectors: 0 keeps the size; a new size discards the old bits.
+        Once a bitmap is added, every write is either complete on all members or has its bit set.
+        A `chunk_sectors` of 0 keeps the chunk size. A new chunk size discards the old bits.
         """
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """Stop it; then nothing that this node sent to a member can still land.
+        """Stop the array. On return, no write from this node can still reach a member.
 
-        Without force: ArrayBusyError, and nothing is changed, while it is open, a write is not
-        finished or a failure not released. With force users are cut off and writes that are held
-        or not admitted fail; admitted ones, and those that a hung device keeps, are waited for
-        without limit. True if every admitted write was finished on every member in use.
+        Without `force`, raise ArrayBusyError and change nothing if the array is open or has an
+        unfinished write or a pending failure. `force` disconnects users, fails blocked and
+        suspended writes, and waits without a time limit for writes in flight, even on a hung disk.
+        Return True if every admitted write completed on every member in use.
         """
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
-        """Stop the use of a member (`faulty`). Its held writes stay held.
+        """Set a member faulty. Writes that failed on the member stay blocked.
 
-        A sync that runs is interrupted, as by `add` (drivers/md/raid1.c, raid1_error).
-        MemberLostError if it is the last good member on this node.
+        This interrupts a running sync (drivers/md/raid1.c, raid1_error). Raise MemberLostError
+        if the member is the last good one on this node.
         """
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """`fail` a healthy member: no write that misses it completes before the next `activate`."""
+        """`fail` a healthy member. No write that skips the member completes before `activate`."""
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
-        """While `fail` of these members is under way: it does not wait for what they do not answer.
+        """Stop a `fail` call in progress from waiting for hung I/O on the `failed` members.
 
-        free: and where it waits for a hold that is being moved (`serial_holds`), or for a sync that
-        is being stopped, and that for writes that only they have refused, these go on. Whoever
-        waits for nothing does nothing.
+        `fail` may also wait for a suspended range to move (`serial_holds`) or for a sync to stop,
+        and these may wait for writes that failed only on the `failed` members. `free` unblocks
+        such writes. The call has no effect if nothing is waiting.
         """
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None: ...
@@ -264,69 +261,70 @@ class MdDriver(Protocol):
     async def remove(self, array: ArrayId, device: DeviceId) -> None: ...
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
-        """Attach as spare, or as write target of its role (RECOVERING) or in sync. A spare that is
-        attached gets its role; the writes that a failure holds go on being held.
+        """Attach a member as a spare, as recovering or as in sync, or give a spare its role.
 
-        md attaches nothing while a sync runs (drivers/md/md.c, slot_store: EBUSY). One that does
-        is interrupted: its `limit_sync` raises, and `stop_sync` and a new start follow.
+        Writes that a failure has blocked stay blocked. md refuses to attach during a sync
+        (drivers/md/md.c, slot_store), so a running sync is interrupted: its `limit_sync` raises,
+        and the caller must call `stop_sync` and start again.
 
-        A `replacement` (RECOVERING) stands beside the member in sync that has its role, which is
-        read and written as before (md: want_replacement).
+        A `replacement` recovers in the role of an in-sync member, which md continues to read and
+        write (want_replacement).
         """
 
     async def why_not_change(self, array: ArrayId, *, reshape: bool) -> str:
-        """Why no device can be attached now (reshape: or no other shape given), in words, or '': a
-        kernel waits with that for all that members have not answered, and for ever if they answer
-        by an error. (To attach waits for nothing before 6.7.)"""
+        """Return why a member cannot be attached now (with `reshape`, a reshape done), or ''.
+
+        The kernel first waits for all outstanding member I/O, and waits forever if that I/O fails.
+        Before Linux 6.7, attaching a member does not wait.
+        """
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        """Members that were recovered are in sync from here on: reads may use them.
+        """Mark recovered members as in sync, so that reads may use them.
 
-        All of a pass at once: md would begin to recover one that is left behind. After a
-        replacement the member it replaces may be faulty at once, as in the kernel, or with the
-        `fail` that follows. MemberLostError if one of them has failed on this node.
+        Pass all members of a recovery at once, or md would start to recover the others again.
+        A replaced member becomes faulty either now, as in the kernel, or with the next `fail`.
+        Raise MemberLostError if one of the members has failed on this node.
         """
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
-        """So many roles from here on (raid1), with no write lost or acknowledged in part.
+        """Change the number of roles of a raid1 without losing or tearing any write.
 
-        Members close ranks, as in the kernel (raid1_reshape): those with a role keep their order
-        and take the roles 0, 1, ...; what is above is vacant, and the array degraded by it.
-        DriverError, with nothing changed, for another level, for more members with a role than
-        roles (faulty ones that are not removed count), or while a sync is started.
+        As in the kernel's raid1_reshape, members keep their order and move to roles 0, 1, ..., and
+        any higher role is vacant. Raise DriverError and change nothing for another level, during a
+        sync, or if more than `raid_disks` members have a role, counting attached faulty members.
         """
 
     async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
-        """Use so much of each member (component_size), and show so much of that to applications.
+        """Use `size_sectors` of each member (component_size), and expose `shown_sectors` of it.
 
-        Holds, bits, syncs and status know the new sizes on return. Called twice for a change: on
-        every node with the larger size to be used and the smaller one to be shown, and when all
-        have that, with the new one for both. What is new reads as whatever the members hold, and
-        nothing is resynced by itself. Behind what is shown reads and writes get an error; a write
-        that a hold or a failure has kept waiting may still go to the members (of a kernel), where
-        nothing of the array is any more. A spectator may go on with less than all of a larger size.
-        (On a kernel `bitmap/space` must say how long the slot is: md_bitmap_resize of
-        drivers/md/md-bitmap.c otherwise takes a larger chunk where the bits need another sector.)
-        DriverError, with nothing changed, if a member is too small, the bitmap slot does not reach
-        that far, or while a sync is started and what is used would change.
+        A resize takes two calls. Each node first uses the larger size and exposes the smaller one.
+        Once all nodes have done so, both become the new size. All other calls see the new sizes on
+        return. New space keeps the members' old contents and is not resynced automatically.
+        I/O beyond the exposed size fails, but the kernel may still send an earlier blocked write to
+        the space that was cut off. A spectator may continue with only part of a larger size.
+
+        In the kernel, `bitmap/space` must hold the slot's length, or md_bitmap_resize
+        (drivers/md/md-bitmap.c) enlarges the chunk when the bits need another sector.
+        Raise DriverError and change nothing if a member or the bitmap slot is too small, or if the
+        used size would change during a sync.
         """
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
-        """Members may have poison in these sectors (salvage.py), which no read may return."""
+        """Set the ranges in which members may hold poison (`salvage.py`), which no read returns."""
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Hold writes in exactly [lo, hi); returns after in-flight writes have drained.
+        """Suspend writes in exactly [lo, hi), and return once the writes in flight have drained.
 
-        A write that ends at lo may wait, too. Over a write that a failure holds it returns, and
-        `status` is not clean; or it waits until that write is released (kernels from 6.7 on).
-        HungError if it will never return.
+        A write that ends at lo may also wait. If a failure has blocked a write, the call either
+        returns with `status` not clean, or (from Linux 6.7) waits until the write is unblocked.
+        Raise HungError if md is deadlocked.
         """
 
     def write_count(self, array: ArrayId) -> int | None:
-        """Application writes on this node since the array started; None if they are not counted."""
+        """Return this node's application writes since the array started, or None if not counted."""
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        """Beside `hold`: hold every write (a node that lost touch)."""
+        """Suspend or resume all writes, independently of `hold`, as for a lost I/O lease."""
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None: ...
 
@@ -334,46 +332,46 @@ class MdDriver(Protocol):
         """From the next `pin_reads` on, balanced reads use these members only as a last resort."""
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
-        """A spectator's read lease, on CLOCK_BOOTTIME; an array that never had one has no limit.
+        """Set the end of a spectator's read lease, on CLOCK_BOOTTIME. The default is no limit.
 
-        0: reads get EIO on return, also once the array is started. The kernel cannot watch the
-        clock and acts only on 0: it fails every member and ignores `add` until reads are allowed
-        again, so the array then has to be planned anew.
+        With 0, reads fail with EIO from now on, even if the array starts later. The kernel driver
+        cannot check the clock and acts only on 0. It then fails every member and ignores `add`
+        until reads are allowed again, so the caller must plan the array's steps again afterwards.
         """
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Durable in the own slot, on every writable member, when it returns."""
+        """Durably set the bits of [lo, hi) in this node's bitmap slot on every writable member."""
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """Set in the own slot what is set in these slots on any member with a role, durable.
+        """Durably merge these bitmap slots, from every member with a role, into this node's slot.
 
-        While a role is vacant, the whole own slot is then on every member with a role.
-        A bad sector in one of them may hide any bit: unless its member fails for that, all are set.
+        While a role is vacant, the whole slot is written to every member with a role. A bad sector
+        in a source slot may hide any bit, so all bits are set unless the error fails that member.
         """
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        """Begin at `position`, limited to it.
+        """Start a sync at `position_sectors`. It copies nothing until `limit_sync`.
 
-        For RESYNC and BITMAP that must not be above `next_dirty(array, 0)`: from there on md
-        copies. CHECK writes only to bad sectors; REPAIR writes what differs; both look at
-        all from the position on, whatever the bitmap. While a member with a role is not in sync a
-        BITMAP makes that one equal, too, and all other kinds but RECOVER are a DriverError.
+        For RESYNC and BITMAP the position must not exceed `next_dirty(array, 0)`, where md starts.
+        CHECK and REPAIR ignore the bitmap. CHECK rewrites only bad sectors, and REPAIR also fixes
+        mismatches. While a member is recovering, BITMAP updates that member too, REPAIR rewrites
+        bad sectors on it, and RESYNC and CHECK raise DriverError.
         """
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        """Copy up to `hi`, and from there the next time; returns copied and flushed.
+        """Continue the sync up to `hi_sectors`, and return once the data is copied and flushed.
 
-        `hi` may lie within a chunk of the bitmap. The gate is checked before each write; where
-        md writes by itself, before it is allowed this step.
+        The limit may lie inside a bitmap chunk. The write gate is checked before each write or, if
+        the kernel does the copying, before the step starts.
         """
 
     async def stop_sync(self, array: ArrayId) -> None:
-        """Returns after the last write of the copying has returned."""
+        """Stop the sync, and return once its last write has completed."""
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        """The next sector the running sync has to copy, or the end of the array.
+        """Return the next sector that the running sync has to copy, or the end of the array.
 
-        Never above it; perhaps below, for bits that are not cleared yet.
+        The result is a lower bound, because the bits of copied chunks may not be cleared yet.
         """
 
     def status(self, array: ArrayId) -> ArrayStatus: ...
@@ -383,20 +381,20 @@ class MdDriver(Protocol):
     def listen(self, events: DriverEvents) -> None: ...
 
     async def close(self) -> None:
-        """Stop all arrays by force; where they outlive this process, only let go of them."""
+        """Force-stop all arrays, or leave them running if the driver `outlives_daemon`."""
 
 
 GateCheck = Callable[[], None]
-"""Called right before each gated write; raises GateShutError when it must not happen."""
+"""A check that runs right before each gated write, and raises GateShutError to forbid it."""
 
 
 SourceCheck = Callable[[ArrayId, Collection[DeviceId]], Awaitable[str]]
-"""Returns why what was read from these members must not be copied, or ''."""
+"""A check that returns why the data read from these members must not be copied, or ''."""
 
 
 @runtime_checkable
 class CheckedSync(Protocol):
-    """A driver that can look for foreign writes between each read of a sync and its write."""
+    """A driver that can check for foreign writes between each read of a sync and its write."""
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         """Use this check in every sync that starts from now on."""
@@ -404,7 +402,7 @@ class CheckedSync(Protocol):
 
 @runtime_checkable
 class SlidingSync(Protocol):
-    """A driver that can go on copying while a step is flushed and reported."""
+    """A driver that can keep copying while the previous sync step is flushed and reported."""
 
     async def slide_sync(self, array: ArrayId, hi_sectors: int, lead_sectors: int) -> SyncStep:
-        """As `limit_sync`, but copying may go on up to `lead`, where the next step must end."""
+        """Like `limit_sync`, but copying may run ahead to `lead_sectors`, the next step's end."""

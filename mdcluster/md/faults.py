@@ -1,8 +1,8 @@
-"""Errors and delays on purpose: what tests hand to the embedded driver, and nobody else.
+"""Injection of I/O errors and delays into the embedded driver, for tests only.
 
-A :class:`Faults` is passed to the driver's constructor; no command or setting leads here. Its
-rules are asked in the I/O thread right before the system call (for a copying write: between
-the gate check and the write, so a test can freeze a node exactly there).
+Tests pass a `Faults` to the driver's constructor; no command or setting enables it. Rules run in
+the I/O thread, after the write gate check and right before the system call, so that a test can
+freeze a node between the two.
 """
 
 import errno
@@ -14,15 +14,13 @@ from enum import StrEnum
 
 
 class Direction(StrEnum):
-    """What is done to a member."""
-
     READ = "read"
     WRITE = "write"
     FLUSH = "flush"
 
 
 class Purpose(StrEnum):
-    """Why it is done."""
+    """The origin of a member access: application data, a bitmap update or a sync."""
 
     DATA = "data"
     BITMAP = "bitmap"
@@ -31,7 +29,7 @@ class Purpose(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """One system call about to be made. Sectors from the start of the member; flushes have none."""
+    """A pending system call. Sectors count from the start of the member, and are 0 for a flush."""
 
     path: str
     direction: Direction
@@ -41,12 +39,12 @@ class Access:
 
 
 Action = Callable[[Access], None]
-"""Called in an I/O thread: returns (perhaps late) to let the access go on, or raises OSError."""
+"""A hook that runs in an I/O thread before an access. It may block, or raise OSError."""
 
 
 @dataclass(eq=False, slots=True)
 class Rule:
-    """What happens to matching accesses; `lift` ends it. times: how often at most, None: always."""
+    """An action for matching accesses. `times` is the remaining count, or None for no limit."""
 
     path: str
     direction: Direction | None
@@ -56,21 +54,20 @@ class Rule:
     hits: int = field(default=0)
 
     def matches(self, access: Access) -> bool:
-        """Whether the rule is for this access."""
         if access.path != self.path or self.times == 0:
             return False
         return self.direction in (None, access.direction) and self.purpose in (None, access.purpose)
 
 
 class Faults:
-    """The rules in force. Safe to use from any thread."""
+    """A thread-safe set of fault injection rules."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._rules: list[Rule] = []
 
     def visit(self, access: Access) -> None:
-        """Asked by the driver. Raises what the rules say, after the time they say."""
+        """Run the actions of all rules that match `access`. They may block or raise OSError."""
         with self._lock:
             due = [rule for rule in self._rules if rule.matches(access)]
             for rule in due:
@@ -88,7 +85,7 @@ class Faults:
         purpose: Purpose | None = None,
         times: int | None = None,
     ) -> Rule:
-        """Call `action` before each matching access; it may block, or raise OSError."""
+        """Add a rule that calls `action` before each matching access."""
         rule = Rule(path, direction, purpose, times, action)
         with self._lock:
             self._rules.append(rule)
@@ -103,7 +100,7 @@ class Faults:
         times: int | None = None,
         error: int = errno.EIO,
     ) -> Rule:
-        """Answer with an error instead of doing it."""
+        """Add a rule that fails each matching access with `error`."""
 
         def refuse(access: Access) -> None:
             raise OSError(error, f"{os.strerror(error)} (injected)", access.path)
@@ -111,33 +108,31 @@ class Faults:
         return self.before(path, refuse, direction=direction, purpose=purpose, times=times)
 
     def disappear(self, path: str) -> Rule:
-        """The device is gone (ENXIO) until the rule is lifted."""
+        """Fail all accesses with ENXIO, as for a removed device, until the rule is lifted."""
         return self.fail(path, error=errno.ENXIO)
 
     def lift(self, rule: Rule) -> None:
-        """End one rule; what already waits in it goes on waiting."""
+        """Remove a rule. Accesses that are already blocked in its action stay blocked."""
         with self._lock:
             if rule in self._rules:
                 self._rules.remove(rule)
 
     def clear(self) -> None:
-        """End all rules."""
         with self._lock:
             self._rules.clear()
 
 
 class Freeze:
-    """An action that stops accesses until `thaw`: `reached` tells that one stands there."""
+    """An action that blocks accesses until `thaw`. `reached` is set by the first blocked access."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
         self._go = threading.Event()
 
     def __call__(self, access: Access) -> None:
-        """The action itself."""
         self.reached.set()
         self._go.wait()
 
     def thaw(self) -> None:
-        """Let all go on, and all that come later."""
+        """Let the blocked accesses, and all later ones, proceed."""
         self._go.set()

@@ -1,4 +1,4 @@
-"""Requests, their total time and errors of each member on this node, for latency reports."""
+"""Per-member counters of requests, I/O time and errors on this node, for latency reports."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -21,8 +21,8 @@ class CountingDriver(Protocol):
 
 
 def disk_counters(number: tuple[int, int], errors: int) -> IoCounters:
-    """The kernel's figures for reads and writes (Documentation/block/stat.rst)."""
+    """Read a disk's read and write counters from sysfs (Documentation/block/stat.rst)."""
     fields = blockdev.attribute(blockdev.SYS / "dev/block/{}:{}".format(*number), "stat").split()
-    if len(fields) < 8:  # it has just been removed
+    if len(fields) < 8:  # The disk has just been removed.
         return IoCounters(errors=errors)
     return IoCounters(int(fields[0]) + int(fields[4]), int(fields[3]) + int(fields[7]), errors)

@@ -1,8 +1,8 @@
-"""The request queue of one member: its share of the I/O threads, and its deadlines.
+"""The request queue of one member, with a limit on I/O threads and a deadline per request.
 
-The deadline is for the device, not for this queue: it counts from when a thread begins the request,
-and until then from when the queue last moved. An idle queue has no thread and no timer.
-Small reads and writes that wait behind each other go to the kernel together, in one thread.
+The deadline measures the device, not the queueing. It runs from when a thread starts the request
+or, for a waiting request, from the queue's last progress. An idle queue has no thread and no timer.
+Consecutive small reads and writes are submitted as one AIO batch.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from mdcluster.md import aio, io_threads
 from mdcluster.md.io_counters import IoCounters
 
 THREADS: Final = 4
-"""The most that one member uses at a time."""
+"""The maximum number of I/O threads that one member uses at a time."""
 _RETRY_S: Final = 0.05
 _contexts = aio.Contexts()
 
@@ -30,17 +30,17 @@ class LateError(OSError):
         self._access = access
 
     async def landed(self) -> Any:
-        """What it returns or raises after all, however late."""
+        """Wait without a deadline for the access to finish. Return its result or raise."""
         return await asyncio.shield(self._access)
 
 
 class IoRequest:
     """One call for an I/O thread. Cancelling `future` does not stop the call."""
 
-    future: "asyncio.Future[Any]"  # the call's outcome, or LateError at the deadline
+    future: "asyncio.Future[Any]"  # receives the call's outcome, or LateError at the deadline
     since_s: float
     ended_s = 0.0
-    transfer: aio.Transfer | None = None  # may stand in for the call, in a batch
+    transfer: aio.Transfer | None = None  # the AIO equivalent of `call`, if it may be batched
 
     def __init__(self, call: Callable[..., Any], *arguments: Any) -> None:
         self.call = call
@@ -48,25 +48,25 @@ class IoRequest:
         self.writes = self.copies = self.begun = False
         self.result: Any = None
         self.error: Exception | None = None
-        self.late: asyncio.Future[Any] | None = None  # the outcome, once the deadline has passed
+        self.late: asyncio.Future[Any] | None = None  # receives the outcome after a missed deadline
         self.group: IoGroup | None = None
 
     def run(self) -> None:
-        """In an I/O thread."""
+        """Make the call and store its outcome. This runs in an I/O thread."""
         try:
             self.result = self.call(*self.arguments)
-        except Exception as error:  # noqa: BLE001 - raised to the waiter
+        except Exception as error:  # noqa: BLE001 - the waiting task re-raises it
             self.error = error
 
     def resolve(self, error: Exception | None) -> None:
-        """Wake the waiters."""
+        """Deliver the result or `error` to the waiting task and to the request's group."""
         future = self.late or self.future
         if not future.done():
             if error is None:
                 future.set_result(self.result)
             else:
                 future.set_exception(error)
-                future.exception()  # the waiter may be gone
+                future.exception()  # Mark the error as retrieved, since the waiter may be gone.
         if (group := self.group) is not None and not group.succeeded.done():
             group.remaining -= 1
             if error is not None or not group.remaining:
@@ -74,7 +74,7 @@ class IoRequest:
 
 
 class IoGroup:
-    """Requests that were just submitted. `succeeded` is False as soon as one fails or is late."""
+    """Requests awaited together. `succeeded` resolves to False at the first error or timeout."""
 
     def __init__(self, requests: Sequence[IoRequest]) -> None:
         self.succeeded: asyncio.Future[bool] = requests[0].future.get_loop().create_future()
@@ -84,9 +84,10 @@ class IoGroup:
 
 
 class IoQueue:
-    """Used from the event loop. on_late_write gets a future that is done when the write returns.
+    """The request queue of one member. Call its methods only from the event loop.
 
-    before_batch: told whether it has writes. An OSError makes each request run its own call.
+    `on_late_write` receives a future that resolves when a timed-out write returns. `before_batch`
+    is passed True if the batch has writes. If it raises OSError, the requests run one by one.
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class IoQueue:
         on_idle: Callable[[], None] = lambda: None,
         before_batch: Callable[[bool], None] = lambda _: None,
     ) -> None:
-        self.outstanding: dict[IoRequest, None] = {}  # late ones included; an ordered set
+        self.outstanding: dict[IoRequest, None] = {}  # an ordered set; includes timed-out requests
         self.counters = IoCounters()
         self._path = path
         self._deadline_ms = deadline_ms
@@ -110,13 +111,13 @@ class IoQueue:
         self._progress: asyncio.Event | None = None
         self._moved_s = 0.0
         self._given_up = False
-        self._lock = threading.Lock()  # for the fields below
+        self._lock = threading.Lock()  # serialises starting threads and taking waiting requests
         self._waiting: deque[IoRequest] = deque()
         self._threads = 0
-        self._waking = False  # a thread is on its way; it wakes the next if there is more to do
+        self._waking = False  # True while a thread starts; that thread starts the next if needed
 
     def submit(self, request: IoRequest) -> IoRequest:
-        """Queue the request and return it. It is never resolved before this returns."""
+        """Queue the request and return it. Its future never resolves before this call returns."""
         request.future = self._loop.create_future()
         request.since_s = self._loop.time()
         self.outstanding[request] = None
@@ -131,7 +132,7 @@ class IoQueue:
         return request
 
     def give_up(self) -> None:
-        """Fail the requests that no thread has begun, and all later ones."""
+        """Fail the requests that no thread has started, and all later requests."""
         self._given_up = True
         with self._lock:
             waiting = list(self._waiting)
@@ -139,7 +140,7 @@ class IoQueue:
         self._refuse(waiting)
 
     async def returned(self, matches: Callable[[IoRequest], bool]) -> None:
-        """Wait, however long, until no such request is outstanding."""
+        """Wait without a deadline until no matching request is outstanding."""
         while any(map(matches, self.outstanding)):
             self._progress = self._progress or asyncio.Event()
             await self._progress.wait()
@@ -160,7 +161,7 @@ class IoQueue:
             self._threads += 1
         try:
             io_threads.spawn(self._work)
-        except RuntimeError:  # out of threads, which is not the member's fault
+        except RuntimeError:  # The host is out of threads. Retry rather than fail the member.
             with self._lock:
                 self._waking = False
                 self._threads -= 1
@@ -213,13 +214,13 @@ class IoQueue:
                 if result < 0 or result == len(transfers[index].buffer):
                     ended.append(left.pop(index))
             self._ended(ended)
-            for request in left.values():  # they may have waited for these in the device
+            for request in left.values():  # Restart the deadlines, since the device made progress.
                 request.since_s = self._moved_s
         _contexts.give_back(context)
         self._run_each(list(left.values()))
 
     def _run_each(self, requests: list[IoRequest]) -> None:
-        """What was refused or cut short in a batch."""
+        """Run, one by one, the requests that AIO rejected or completed only in part."""
         for request in requests:
             request.begun = False
         for request in requests:
@@ -257,7 +258,7 @@ class IoQueue:
     def _check_deadlines(self, due_s: float) -> None:
         self._timer = None
         now_s, deadline_s = self._loop.time(), self._deadline_ms / 1000
-        stalled = now_s - due_s >= deadline_s / 4  # this process stood still, not the device
+        stalled = now_s - due_s >= deadline_s / 4  # A late timer means that this process stalled.
         starts_s = []
         for request in self.outstanding:
             if request.late is not None:

@@ -1,7 +1,7 @@
-"""The I/O threads that all members share, and the way from them back to the event loop.
+"""The I/O threads that all members share, and the delivery of their results to the event loop.
 
-Work never waits for a busy thread, so a hung disk cannot starve another; each member limits how
-many threads it takes. Idle threads exit.
+Work never waits for a busy thread, so a hung disk cannot starve another disk. Each member's queue
+limits its own number of threads. Idle threads exit.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ _idle: list[_Inbox] = []  # a stack, so that surplus threads stay unused and exi
 
 
 def spawn(work: Callable[[], None]) -> None:
-    """Run `work` in an idle or a new thread. RuntimeError if the system has none left."""
+    """Run `work` in an idle or a new thread. Raise RuntimeError if no thread can be started."""
     try:
         inbox = _idle.pop()
     except IndexError:
@@ -36,7 +36,7 @@ def _serve(inbox: _Inbox) -> None:
         try:
             work = inbox.get(timeout=IDLE_S)
         except Empty:
-            with suppress(ValueError):  # `spawn` has just taken this thread
+            with suppress(ValueError):  # raised if `spawn` has just taken this thread
                 _idle.remove(inbox)
                 break
             continue
@@ -58,7 +58,7 @@ class Completions:
         loop.add_reader(self._fd, self._run)
 
     def post(self, call: Callable[[Any], object], argument: object) -> None:
-        """From any thread."""
+        """Schedule `call(argument)` on the event loop. Any thread may call this."""
         self._calls.append((call, argument))
         if not self._signalled:
             self._signalled = True
@@ -76,7 +76,6 @@ _completions = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Completions]
 
 
 def completions_of(loop: asyncio.AbstractEventLoop) -> Completions:
-    """The one instance for this loop."""
     if loop not in _completions:
         _completions[loop] = Completions(loop)
     return _completions[loop]

@@ -1,12 +1,10 @@
-"""One member, opened: reads, writes and flushes in I/O threads, each with a deadline.
+"""Reads, writes and flushes of one open member, run in I/O threads with a deadline.
 
-Files and block devices are opened with O_DIRECT where that works, since other hosts write to
-a shared disk behind our page cache. A block device is claimed as md does it (O_EXCL): `mount`,
-`mkfs` and `mdadm` on this host find it busy.
+Members are opened with O_DIRECT where possible, because writes from other hosts bypass this host's
+page cache. Like md, this module locks block devices with O_EXCL against mount, mkfs and mdadm.
 
-An access that misses its deadline (see :mod:`mdcluster.md.io_queue`) counts as failed; a *write*
-that returns late is remembered in :class:`LateWrites`, by the device it may still land on, until it
-has returned.
+An access that misses its deadline (see `mdcluster.md.io_queue`) counts as failed. A timed-out
+write may still reach the disk, so `LateWrites` tracks it until it returns.
 """
 
 import asyncio
@@ -39,7 +37,7 @@ __all__ = [
 SECTOR_BYTES: Final = 512
 ALIGN_MAX_BYTES: Final = 4096
 CLOSE_S: Final = 1.0
-"""How long a device that does not answer is waited for when it is closed."""
+"""How long `close` waits for an unresponsive device."""
 _BLKGETSIZE64: Final = 0x80081272
 _PUNCH_HOLE: Final = 0x03  # FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE
 _ZEROES_BYTES: Final = 1 << 20
@@ -48,13 +46,13 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class LateWrites:
-    """Writes that missed their deadline and have not returned yet, by device."""
+    """Per-device counts of the writes that missed their deadline and have not returned yet."""
 
     def __init__(self) -> None:
         self._counts: Counter[Identity] = Counter()
 
     def add(self, identity: Identity, future: "asyncio.Future[Any]") -> None:
-        """Remember the device until `future`, the late write, is done."""
+        """Count a timed-out write to the device until its `future` resolves."""
         self._counts[identity] += 1
 
         def returned(_: "asyncio.Future[Any]") -> None:
@@ -63,19 +61,18 @@ class LateWrites:
         future.add_done_callback(returned)
 
     def count(self, identity: Identity) -> int:
-        """How many may still land on the device."""
         return self._counts[identity]
 
 
 @dataclass(frozen=True, slots=True)
 class IoSettings:
-    """What all members of a driver share."""
+    """The I/O settings that all members of a driver share."""
 
     deadline_ms: int
     late: LateWrites
     faults: Faults | None
-    alone: Callable[[], bool]  # else other daemons of this host may have claimed the members
-    before_write: Callable[[str, Identity], None] | None = None  # refuses by raising OSError
+    alone: Callable[[], bool]  # False if another daemon on this host may have locked the members
+    before_write: Callable[[str, Identity], None] | None = None  # raises OSError to veto a write
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +85,7 @@ class _Opened:
 
 
 class MemberIo:
-    """An open member. Offsets in sectors from its start; errors are OSError."""
+    """An open member. Offsets are sectors from its start, and failed I/O raises OSError."""
 
     def __init__(
         self,
@@ -97,9 +94,9 @@ class MemberIo:
         pool: Executor | IoSettings | None = None,
         settings: IoSettings | None = None,
     ) -> None:
-        """Call as (path, opened, settings), or as in version 0.2 with a pool before the settings.
+        """Accept (path, opened, settings), or version 0.2's (path, opened, pool, settings).
 
-        The member owns that pool and shuts it down, but its I/O runs in the shared threads.
+        The member shuts `pool` down when it closes, but always runs its I/O in the shared threads.
         """
         if isinstance(pool, IoSettings):
             pool, settings = None, pool
@@ -111,14 +108,14 @@ class MemberIo:
         self.identity = opened.identity
         self._fd, self._claim_fd = opened.fd, opened.claim_fd
         self._settings = settings
-        self.can_punch = True  # until the device says otherwise
+        self.can_punch = True  # becomes False once the device rejects hole punching
         self._pool = pool
         self._closing = False
         self._closed: asyncio.Future[None] | None = None
 
     @cached_property
     def _queue(self) -> IoQueue:
-        """Created at first use, so that the constructor needs no running event loop."""
+        """The request queue, created lazily so that the constructor needs no event loop."""
         on_late_write = partial(self._settings.late.add, self.identity)
         deadline_ms = self._settings.deadline_ms
         return IoQueue(
@@ -127,7 +124,7 @@ class MemberIo:
 
     @property
     def is_gone(self) -> bool:
-        """Whether the host has lost the device. It can return only as a new one."""
+        """Whether the device has left this host. If it returns, it must be opened again."""
         folder, number = self.identity
         if folder:
             return not os.fstat(self._fd).st_nlink
@@ -139,7 +136,7 @@ class MemberIo:
 
     @classmethod
     async def open(cls, path: str, settings: IoSettings, *, read_only: bool) -> "MemberIo":
-        """DriverError if it cannot be opened in time, or a late write may still land on it."""
+        """Raise DriverError if the open fails or times out, or a timed-out write is in flight."""
         request = IoRequest(_open, path, read_only, settings)
         try:
             opened = await IoQueue(path, settings.deadline_ms).submit(request).future
@@ -159,12 +156,12 @@ class MemberIo:
         return member
 
     async def update_size(self) -> None:
-        """Notice that the device was enlarged."""
+        """Read the device's size again, in case the device was enlarged."""
         size_bytes, _ = await self._queue.submit(IoRequest(_look, self._fd, self.path)).future
         self.size_bytes = max(self.size_bytes, size_bytes)
 
     def refuse_if_late(self) -> None:
-        """DriverError while a late write may still land on the device."""
+        """Raise DriverError while a timed-out write may still reach the device."""
         if late := self._settings.late.count(self.identity):
             raise DriverError(
                 f"{self.path}: {late} timed-out write(s) are still in flight and may yet reach "
@@ -174,9 +171,9 @@ class MemberIo:
     async def read(
         self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> memoryview:
-        """Fill an aligned buffer from there, and return it.
+        """Read into the aligned buffer `into`, and return it.
 
-        After an error it must not be used again: a late read may still change it.
+        After an error the buffer must not be reused, because a timed-out read may still change it.
         """
         await self.start_read(offset_sectors, into, purpose).future
         return into
@@ -184,7 +181,6 @@ class MemberIo:
     def start_read(
         self, offset_sectors: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> IoRequest:
-        """Submit a `read`."""
         request = IoRequest(self._read, offset_sectors, into, purpose)
         if self._may_batch(into, purpose):
             request.transfer = Transfer(self._fd, False, offset_sectors * SECTOR_BYTES, into)
@@ -197,7 +193,7 @@ class MemberIo:
     def _before_batch(self, writes: bool) -> None:
         if writes:
             self._check_owner()
-        if self.identity[0]:  # an image file
+        if self.identity[0]:  # Only image files have a non-zero first field.
             _check_whole(self._fd, self.size_bytes, self.path)
 
     def _read(self, offset_sectors: int, into: memoryview, purpose: Purpose) -> None:
@@ -213,9 +209,10 @@ class MemberIo:
         durable: bool = False,
         check: Callable[[], None] | None = None,
     ) -> None:
-        """Write an aligned buffer that nobody changes any more. check: the gate's, asked last.
+        """Write an aligned buffer, which must not change afterwards.
 
-        LateError if it misses the deadline; it may still land then.
+        `check` is the write gate check, and runs right before the system call. A missed deadline
+        raises LateError, but the write may still reach the disk.
         """
         await self.start_write(offset_sectors, data, purpose, durable=durable, check=check).future
 
@@ -228,7 +225,6 @@ class MemberIo:
         durable: bool = False,
         check: Callable[[], None] | None = None,
     ) -> IoRequest:
-        """Submit a `write`."""
         request = IoRequest(self._write, offset_sectors, data, purpose, durable, check)
         request.writes, request.copies = True, purpose is Purpose.COPY
         if not durable and check is None and self._may_batch(data, purpose):
@@ -250,7 +246,7 @@ class MemberIo:
         _write_all(self._fd, data, offset_sectors * SECTOR_BYTES, durable, self.path)
 
     def start_punch(self, offset_sectors: int, length_sectors: int) -> IoRequest:
-        """Submit a write of zeros that frees the space if the device can."""
+        """Submit a request that zeroes the range, by punching a hole if the device supports it."""
         request = IoRequest(self._punch, offset_sectors, length_sectors * SECTOR_BYTES)
         request.writes = True
         return self._queue.submit(request)
@@ -262,14 +258,14 @@ class MemberIo:
         error = _punch_hole(self._fd, offset_bytes, length_bytes)
         if error in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
             self.can_punch = False
-        if error:  # the other members may have their holes already
+        if error:  # Write zeros instead, since the mirrors may already have punched their holes.
             zeroes = aligned_buffer(_ZEROES_BYTES)
             for done in range(0, length_bytes, _ZEROES_BYTES):
                 part = zeroes[: length_bytes - done]
                 _write_all(self._fd, part, offset_bytes + done, False, self.path)
 
     async def flush(self, purpose: Purpose = Purpose.DATA) -> None:
-        """fdatasync: all that was written before is on stable storage."""
+        """Make all completed writes durable, with fdatasync."""
 
         def flush() -> None:
             self._visit(Direction.FLUSH, purpose, 0, 0)
@@ -279,25 +275,25 @@ class MemberIo:
 
     @property
     def writes_in_flight(self) -> int:
-        """Writes that have not returned, late ones included."""
+        """The number of writes that have not returned, including timed-out writes."""
         return sum(request.writes for request in self._queue.outstanding)
 
     async def writes_returned(self) -> None:
-        """Wait, however long, until none of the writes issued can still land."""
+        """Wait without a deadline until no submitted write can still reach the disk."""
         await self._queue.returned(lambda request: request.writes)
 
     async def copies_returned(self) -> None:
-        """Wait, however long, until no copying write is outstanding, late ones included."""
+        """Wait without a deadline until no write of a sync can still reach the disk."""
         await self._queue.returned(lambda request: request.copies)
 
     def give_up(self) -> None:
-        """No more accesses: also those end with an error that no thread has begun yet."""
+        """Fail the accesses that no thread has started, and all later accesses."""
         self._queue.give_up()
         if self._pool is not None:
             self._pool.shutdown(wait=False, cancel_futures=True)
 
     async def close(self) -> None:
-        """No more accesses; the device is closed once the last one outstanding has returned."""
+        """Refuse new accesses, and close the device once the outstanding accesses have returned."""
         self.give_up()
         self._closing = True
         claim_fd, self._claim_fd = self._claim_fd, -1
@@ -317,7 +313,7 @@ class MemberIo:
     ) -> None:
         if self._settings.faults is not None:
             self._visit(direction, purpose, offset_sectors, length_bytes // SECTOR_BYTES)
-        if self.identity[0]:  # an image file
+        if self.identity[0]:  # Only image files have a non-zero first field.
             _check_whole(self._fd, self.size_bytes, self.path)
 
     def _check_owner(self) -> None:
@@ -339,12 +335,14 @@ def _close_late(future: "asyncio.Future[_Opened]") -> None:
 
 
 def _close(fd: int) -> "asyncio.Future[None]":
-    """In a thread of its own. Whoever closes a disk waits for all who are just opening it, and they
-    until it has recovered from its errors (drivers/scsi/sd.c, sd_open; block/bdev.c, open_mutex).
+    """Close `fd` in an I/O thread, because closing a disk can block.
+
+    A close waits for concurrent opens (block/bdev.c, open_mutex), and an open waits for SCSI error
+    recovery (drivers/scsi/sd.c, sd_open).
     """
 
     def close() -> None:
-        with suppress(OSError):  # it is closed all the same
+        with suppress(OSError):  # Linux frees the descriptor even if close() fails.
             os.close(fd)
 
     return IoQueue(f"descriptor {fd}", int(CLOSE_S * 1000)).submit(IoRequest(close)).future
@@ -362,7 +360,7 @@ def _open(path: str, read_only: bool, settings: IoSettings) -> _Opened:
 
 
 def _claim(path: str, alone: Callable[[], bool]) -> int:
-    """Keep others on this host from it; -1 for a file, or if another daemon may have done so."""
+    """Lock a block device with O_EXCL. Return -1 for a file, or if another daemon may hold it."""
     if not stat.S_ISBLK(os.stat(path).st_mode):
         return -1
     try:
@@ -383,12 +381,12 @@ def _open_unclaimed(path: str, read_only: bool) -> _Opened:
             fd = os.open(path, flags | direct)
         except OSError as error:
             if direct and error.errno == errno.EINVAL:
-                continue  # a file system without O_DIRECT
+                continue  # The file system does not support O_DIRECT.
             raise
         try:
             size_bytes, identity = _look(fd, path)
             align_bytes = _probe_align(fd) if direct else SECTOR_BYTES
-            if not align_bytes and identity[0] == 0:  # a disk, not behind the page cache
+            if not align_bytes and identity[0] == 0:  # A block device must not use the page cache.
                 text = f"has blocks of more than {ALIGN_MAX_BYTES} bytes"
                 raise OSError(errno.EINVAL, text, path)
         except OSError:
@@ -411,9 +409,9 @@ def _look(fd: int, path: str) -> tuple[int, Identity]:
 
 
 def _check_whole(fd: int, size_bytes: int, path: str) -> None:
-    """An image file cut short or removed is a disk that vanished.
+    """Raise OSError if an image file was truncated or deleted, as for a disk that has vanished.
 
-    A write would only lengthen it again, with zeros where data were, or be lost with it.
+    A write would extend a truncated file with zeros in place of data, or be lost in a deleted file.
     """
     status = os.fstat(fd)
     if not stat.S_ISREG(status.st_mode):
@@ -425,7 +423,7 @@ def _check_whole(fd: int, size_bytes: int, path: str) -> None:
 
 
 def _probe_align(fd: int) -> int:
-    """The smallest unit that O_DIRECT takes here, 0 if it takes none: found by trying."""
+    """Return the smallest alignment at which an O_DIRECT read succeeds, or 0 if none does."""
     buffer = aligned_buffer(2 * ALIGN_MAX_BYTES)
     for align_bytes in (SECTOR_BYTES, ALIGN_MAX_BYTES):
         try:
@@ -448,7 +446,7 @@ def _read_all(fd: int, buffer: memoryview, offset_bytes: int, path: str) -> None
 
 
 def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path: str) -> None:
-    # A Python that was built against an old C library, as conda-forge's is, lacks this flag.
+    # A Python built against an old C library, such as conda-forge's, lacks RWF_DSYNC.
     flags = getattr(os, "RWF_DSYNC", None) if durable else 0
     done = 0
     while done < len(data):
@@ -461,7 +459,7 @@ def _write_all(fd: int, data: memoryview, offset_bytes: int, durable: bool, path
 
 
 def _punch_hole(fd: int, offset_bytes: int, length_bytes: int) -> int:
-    """0 or an errno. Unlike BLKDISCARD, this guarantees zeros on a block device too."""
+    """Return 0 or an errno. Unlike BLKDISCARD, a punched hole reads as zeros on block devices."""
     fallocate = getattr(_LIBC, "fallocate64", _LIBC.fallocate)
     failed = fallocate(fd, _PUNCH_HOLE, ctypes.c_int64(offset_bytes), ctypes.c_int64(length_bytes))
     return ctypes.get_errno() if failed else 0

@@ -1,4 +1,4 @@
-"""Which md this host uses, and which life it gives the node: by `[driver] kind` of the settings."""
+"""Construction of the driver that `[driver] kind` selects, and of the node's boot ID."""
 
 import uuid
 from collections.abc import Callable
@@ -15,14 +15,14 @@ from mdcluster.md.kernel.failure import GatePolicy
 from mdcluster.md.kernel.gates import Gates, has_multipath
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
-"""Drawn by the kernel at each boot (random(4))."""
+"""A UUID that the kernel generates at each boot; see random(4)."""
 _VERSION_AT = 14
-"""Where the text of a UUID has its version."""
+"""The index of the version digit in a UUID string."""
 
 
 @dataclass(frozen=True, slots=True)
 class Md:
-    """A driver, and the boot id of the life its arrays belong to."""
+    """A driver, and the boot ID of the incarnation that runs its arrays."""
 
     driver: MdDriver
     boot_id: str
@@ -35,16 +35,11 @@ def open_md(
     alone: Callable[[], bool] = lambda: True,
     before_write: Callable[[str, Identity], None] | None = None,
 ) -> Md:
-    """The driver that the settings ask for; nothing is assembled, or taken over, yet.
+    """Create the configured driver, without assembling or inheriting any array.
 
-    alone: whether no other daemon runs on this host. before_write: for the embedded driver.
-
-    Arrays of the embedded driver live and die with this process, so each process is a life of
-    its own. Those of the kernel live until it is booted again, and so does the life.
-
-    Raises:
-        ConfigError: a directory cannot be made.
-        DriverError: this host cannot have that driver.
+    `alone` and `before_write` are passed to `EmbeddedDriver`. Embedded arrays end with the process,
+    so each process is a new incarnation. With the kernel driver, an incarnation lasts until reboot.
+    Raise ConfigError if a directory cannot be created, or DriverError if the driver is unavailable.
     """
     if settings.driver.kind == "kernel":
         return _open_kernel(settings, gate_check)
@@ -59,15 +54,15 @@ def open_md(
 
 
 def _embedded_boot_id() -> str:
-    """A random UUID of version 8. Those of a kernel have version 4."""
+    """Return a random UUID of version 8, which differs from the kernel's version 4 boot IDs."""
     text = str(uuid.uuid4())
     return f"{text[:_VERSION_AT]}8{text[_VERSION_AT + 1 :]}"
 
 
 def may_lose_bits(life: Life) -> bool:
-    """Whether the life may have used the kernel driver, where writes overtake their bitmap bits.
+    """Whether the incarnation may have used the kernel driver, where writes can precede their bits.
 
-    Its boot id tells, because a writer has to know this of a host that it never heard from.
+    The answer comes from the boot ID, because the writer may never have heard from that host.
     """
     return life.boot_id[_VERSION_AT : _VERSION_AT + 1] != "8"
 
@@ -86,7 +81,7 @@ def _open_kernel(settings: Settings, gate_check: GateCheck) -> Md:
 
 
 def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
-    """The boot id of the running kernel, a UUID in lower case. DriverError if there is none."""
+    """Return the kernel's boot ID as a lower-case UUID. Raise DriverError if it is unreadable."""
     try:
         return str(uuid.UUID(path.read_text(encoding="ascii").strip()))
     except (OSError, ValueError) as error:
@@ -94,7 +89,7 @@ def kernel_boot_id(path: Path = BOOT_ID_FILE) -> str:
 
 
 def _private(path: Path, key: str) -> Path:
-    """Made if need be, for root only: whoever reaches the sockets in it reads the arrays."""
+    """Create the directory for its owner only, since its sockets give access to the arrays."""
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:

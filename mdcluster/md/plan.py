@@ -1,19 +1,17 @@
-"""From the local md as it is to what was committed: the ordered calls of the port. Pure.
+"""The planner: the ordered driver calls that bring a local array to its committed state.
 
-The shape comes first, with the members as they are here: a change of it is committed on a state
-that every node has applied, so that all members close ranks in the same way (see
-:mod:`mdcluster.core.rules.reshape`).
+The number of roles and the size change before the members do. A reshape is committed on a state
+that every node has applied, so all nodes compact the roles alike (`mdcluster.core.rules.reshape`).
 
-What a commit says about members is carried out so that the array never loses its last good one on
-the way: members that became good are taken in first, then others are failed and removed, then
-those are added whose role had to become free. Carried out once, the plan is empty.
+The order of the member steps keeps a good member in the array at all times. Recovered members are
+marked in sync first. A new member is added before others are failed and removed, unless one of them
+occupies its role. After the steps have run, planning again gives no steps.
 
-A spare that is here already is added once more to get its role. To take it out first, Linux
-would wait for all writes, also for those that are held until every node has applied this commit.
+An attached spare gets its role by a second `add`. Removing it first would deadlock, since Linux
+waits for all writes, including those that are blocked until every node has applied this commit.
 
-A member that has failed here is added again only once its failure was released: until then the
-commit may be one that knows nothing of the failure yet, and the member misses writes that nobody
-will copy.
+A member that failed on this node is re-added only after its failure was committed and unblocked.
+An earlier commit may predate the failure, and no sync would copy the writes that the member missed.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -37,12 +35,12 @@ class MissingMemberError(DriverError):
 
 
 class UnseenFailureError(DriverError):
-    """md has set a member faulty here that the committed state has in use."""
+    """md has set a member faulty on this node, but the committed state still uses the member."""
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """assemble, then run; undone if it cannot run."""
+    """Assemble and run the array, and stop it again if it cannot run."""
 
     state: ArrayState
     paths: tuple[tuple[DeviceId, str], ...]
@@ -103,7 +101,7 @@ class ReadOnly:
 @dataclass(frozen=True, slots=True)
 class Bitmap:
     array: ArrayId
-    slot_offset_sectors: int  # -1 removes it
+    slot_offset_sectors: int  # -1 removes the bitmap
     chunk_sectors: int = 0
 
 
@@ -127,13 +125,13 @@ def plan(
     slot_offset_sectors: int,
     spectator: bool = False,
 ) -> tuple[Step, ...]:
-    """The steps from `status` (None: not assembled) to `state`.
+    """Return the steps that lead from `status` (None if not assembled) to `state`.
 
-    A life runs what lists it; a spectator runs read-only what anybody runs. paths: where
-    devices were found here. slot_offset_sectors: of this life's bitmap slot, -1 for a
-    spectator. MissingMemberError if one is needed that was not: a node that
-    ran on without it would acknowledge writes that others then read without. UnseenFailureError
-    until the failure of a member is committed, too.
+    A node runs the arrays that list its incarnation. A spectator runs, read-only, every shared
+    array that some node runs. `paths` are the devices found on this node. `slot_offset_sectors`
+    locates this incarnation's bitmap slot, and is -1 for a spectator.
+    Raise MissingMemberError if a needed member has no path, since other nodes would read it without
+    this node's writes. Raise UnseenFailureError while a local member failure is uncommitted.
     """
     wanted = bool(state.running) and not state.exclusive if spectator else me in state.running
     if not wanted:
@@ -143,14 +141,15 @@ def plan(
         slot = -1 if spectator else slot_offset_sectors
         return (Start(state, tuple(found.items()), slot, spectator),)
     if state.snapshot is not None and me.node in state.snapshot.readers:
-        # md cannot use a device in two arrays. Other nodes keep it attached, and so claimed.
+        # md cannot use a device in two arrays, so the snapshot's readers detach the split members.
+        # The other nodes leave them attached, which keeps them locked.
         members = tuple(m for m in state.members if not state.is_split(m.device))
         state = replace(state, members=members)
     steps = _member_steps(status, state, paths, spectator)
-    if status.unreadable != state.unreadable:  # before a member with poison is taken in
+    if status.unreadable != state.unreadable:  # Do this before a member with poison becomes active.
         steps = (Unreadable(state.uuid, state.unreadable), *steps)
     if not spectator and status.bitmap != state.writes_bitmap:
-        # First, while no member recovers: the kernel has to be unfrozen for it.
+        # The bitmap step unfreezes a kernel array, so it must run before any member is recovering.
         slot = slot_offset_sectors if state.writes_bitmap else -1
         steps = (Bitmap(state.uuid, slot, state.bitmap_chunk_sectors), *steps)
     if spectator or status.shut == state.readonly:
@@ -160,7 +159,7 @@ def plan(
 
 
 def expected_status(state: ArrayState, me: Life) -> ArrayStatus | None:
-    """What md of this life shows once the state is applied; None if it does not run it."""
+    """Return the status that `me` has after applying `state`, or None if `me` does not run it."""
     if me not in state.running:
         return None
     members = tuple(
@@ -193,7 +192,7 @@ def _needed_paths(
     paths: Mapping[DeviceId, str],
     spectator: bool,
 ) -> dict[DeviceId, str]:
-    """Paths of the members found; spares, and anything for a spectator, may be missing."""
+    """Return the members' paths. Only a spare may be missing, or any member on a spectator."""
     missing = [m for m in members if m.device not in paths and m.role >= 0]
     if missing and not spectator:
         names = ", ".join(f"{m.device} (role {m.role})" for m in missing)
@@ -208,7 +207,7 @@ def _member_steps(
     status: ArrayStatus, state: ArrayState, paths: Mapping[DeviceId, str], spectator: bool
 ) -> tuple[Step, ...]:
     here = {m.device: m for m in _in_shape(status, state)}
-    if not spectator:  # it writes nothing, so a member misses nothing
+    if not spectator:  # A spectator never writes, so its failed members miss no writes.
         _refuse_unseen(here, state)
     recovered = tuple(
         device
@@ -224,7 +223,7 @@ def _member_steps(
         if m.device not in here or leaving[m.device] or _rises(here[m.device], m)
     )
     found = _needed_paths(state, new, paths, spectator)
-    # Those whose role is free come first, so that there is always a good member.
+    # Members whose role is free are added first, so that the array always has a good member.
     for entry in sorted(new, key=lambda m: bool(_in_the_way(here, m))):
         if entry.device in found:
             for device in _in_the_way(here, entry):
@@ -258,7 +257,7 @@ def _shape_steps(status: ArrayStatus, state: ArrayState) -> list[Step]:
 
 
 def _in_shape(status: ArrayStatus, state: ArrayState) -> list[MemberStatus]:
-    """The members once the number of roles is right: they close ranks."""
+    """Return the local members with the roles that they will have after `_shape_steps`."""
     if _closes_ranks(status, state):
         return _ranked([m for m in status.members if not m.faulty or m.role < 0])
     same = status.raid_disks == state.raid_disks
@@ -272,7 +271,7 @@ def _ranked(members: list[MemberStatus]) -> list[MemberStatus]:
 
 
 def _closes_ranks(status: ArrayStatus, state: ArrayState) -> bool:
-    """Whether the members of a raid1 have moved up into the roles of failed ones."""
+    """Whether `state` has moved the members of a raid1 into the roles of failed members."""
     if state.level != 1 or status.raid_disks != state.raid_disks:
         return False
     roles = {m.device: m.role for m in state.in_sync}
@@ -285,7 +284,7 @@ def _closes_ranks(status: ArrayStatus, state: ArrayState) -> bool:
 
 
 def _leave(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
-    """How a member stops to be what it is here, if the commit says that it is something else."""
+    """Return the steps that fail or remove a local member, if `state` requires that."""
     entry = state.member(local.device)
     if entry is not None and (_is(local, entry) or _is_recovered(local, entry)):
         return ()
@@ -301,7 +300,7 @@ def _leave(state: ArrayState, local: MemberStatus) -> tuple[Step, ...]:
 
 
 def _in_the_way(here: Mapping[DeviceId, MemberStatus], entry: Member) -> list[DeviceId]:
-    """The members that must leave before `entry` can be added: itself, and who has its role."""
+    """Return the members to remove before adding `entry`: the same device and its role's holder."""
     beside = entry.replacement
     return [
         device
@@ -316,7 +315,7 @@ def _faulty(entry: Member) -> bool:
 
 
 def _is(local: MemberStatus, entry: Member) -> bool:
-    """Whether the member is here what the commit says it is."""
+    """Whether the local member already has its committed role and state."""
     if _faulty(entry):
         return local.faulty
     if local.faulty or local.role != entry.role:
@@ -325,12 +324,12 @@ def _is(local: MemberStatus, entry: Member) -> bool:
 
 
 def _rises(local: MemberStatus, entry: Member) -> bool:
-    """Whether it is a spare here that is to have a role."""
+    """Whether the member is a spare on this node and has a role in the committed state."""
     return local.role < 0 <= entry.role and not local.faulty
 
 
 def _is_recovered(local: MemberStatus, entry: Member) -> bool:
-    """Whether it only has to be taken in."""
+    """Whether the member is recovering on this node and in sync in the committed state."""
     return (
         entry.state is MemberState.IN_SYNC
         and not local.faulty
@@ -340,19 +339,19 @@ def _is_recovered(local: MemberStatus, entry: Member) -> bool:
 
 
 BeforeRun = Callable[[ArrayId], Awaitable[None]]
-"""Called for an array that is assembled and not yet running: its holds, and where reads go."""
+"""A hook between `assemble` and `run` that sets the array's suspended range and read pinning."""
 
 
 async def _nothing_to_set(_: ArrayId) -> None:
-    """For an array that has no history."""
+    """The default `BeforeRun` hook, which does nothing."""
 
 
 async def carry_out(
     driver: MdDriver, steps: tuple[Step, ...], before_run: BeforeRun = _nothing_to_set
 ) -> None:
-    """One after the other; the first DriverError ends it, and planning again continues there.
+    """Run the steps in order until the first DriverError. A new plan resumes from that point.
 
-    A committed stop is carried out whoever uses the array: the others wait for nobody here.
+    A committed stop is forced even if the array is in use, because other nodes do not wait for it.
     """
     for step in steps:
         if isinstance(step, Start):

@@ -1,13 +1,12 @@
-"""Where the data of raid1 and raid10 near lies: pure arithmetic, no I/O.
+"""The data layout of raid1 and raid10 near, as pure arithmetic.
 
-raid1: every role holds every sector. raid10 near N (layout 0x100 + N): the copies of array
-chunk k are the chunks Nk to Nk+N-1 of the sequence that runs over all devices row by row
-(drivers/md/raid10.c, __raid10_find_phys), so they may wrap from the last device to the first
-one of the next row.
+In raid1, every role holds every sector. In raid10 with N near copies (layout 0x100 + N), number the
+device chunks row by row across all devices. Array chunk k is then stored in chunks Nk to Nk+N-1
+(drivers/md/raid10.c, __raid10_find_phys), so its copies may wrap into the next row.
 
-Two kinds of position, as in md: *array sectors* (what applications address; holds and bitmaps) and
-*sync positions* (checkpoints; per-device sectors for raid10, equal to array sectors for
-raid1). Offsets on members count from the start of their data.
+As in md, there are two kinds of position. Applications, suspended ranges and bitmaps use *array
+sectors*. Checkpoints use *sync positions*, which are per-device sectors and differ only in raid10.
+Offsets on a member count from its data offset.
 """
 
 from collections.abc import Iterator
@@ -19,16 +18,16 @@ from mdcluster.errors import MdclusterError
 
 RAID10_NEAR2 = 0x102
 _SECTOR_BYTES = 512
-_COMPARED_BYTES = 64 * 1024  # as bytes: Python compares other buffers one item after the other
+_COMPARED_BYTES = 64 * 1024  # size of the `bytes` slices to compare; memoryviews compare slowly
 
 
 class GeometryError(MdclusterError):
-    """Level, layout or sizes that this mapping does not know."""
+    """The array has an unsupported level, layout or chunk size."""
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """One place where a stretch of array sectors is stored."""
+    """The location of one copy of a range of array sectors."""
 
     role: int
     offset_sectors: int
@@ -36,9 +35,9 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """Array sectors [lo, hi) that lie in one run on each device.
+    """A range [lo, hi) of array sectors that is contiguous on each device.
 
-    copies: in md's order, which is also that in which it reads and copies: for raid1 the roles.
+    `copies` are in the order in which md picks a source to read from, which for raid1 is by role.
     """
 
     lo_sectors: int
@@ -47,14 +46,12 @@ class Piece:
 
     @property
     def length_sectors(self) -> int:
-        """How long the piece is."""
         return self.hi_sectors - self.lo_sectors
 
 
 @dataclass(frozen=True, slots=True)
 class Geometry:
-    """The shape of one array. size_sectors: the part of each device that is used. copies: near
-    copies of a raid10."""
+    """The layout of an array. `size_sectors` is per device, and `copies` applies only to raid10."""
 
     level: int
     raid_disks: int
@@ -64,11 +61,11 @@ class Geometry:
 
     @property
     def array_sectors(self) -> int:
-        """What applications see."""
+        """The capacity of the whole array."""
         return self.array_sectors_of(self.size_sectors)
 
     def array_sectors_of(self, size_sectors: int) -> int:
-        """What they see where so much of each device is used (raid10.c, raid10_size)."""
+        """Return the array's capacity if it uses this much of each device (md's raid10_size)."""
         if self.level == 1:
             return size_sectors
         rows = size_sectors // self.chunk_sectors
@@ -76,7 +73,7 @@ class Geometry:
 
     @property
     def groups(self) -> frozenset[frozenset[int]]:
-        """The sets of roles that share data: of each, one member in sync must remain."""
+        """The sets of roles that mirror each other. Each set must keep one in-sync member."""
         if self.level == 1:
             return frozenset({frozenset(range(self.raid_disks))})
         disks, copies = range(self.raid_disks), range(self.copies)
@@ -84,7 +81,7 @@ class Geometry:
         return frozenset(frozenset((one + n) % self.raid_disks for n in copies) for one in first)
 
     def pieces(self, lo_sectors: int, hi_sectors: int) -> Iterator[Piece]:
-        """The array sectors [lo, hi) cut where the devices change."""
+        """Split the array sectors [lo, hi) into pieces that are contiguous on each device."""
         if self.level == 1:
             if lo_sectors < hi_sectors:
                 copies = tuple(Copy(role, lo_sectors) for role in range(self.raid_disks))
@@ -112,16 +109,16 @@ class Geometry:
         return tuple(Copy(role, row * self.chunk_sectors + within) for row, role in places)
 
     def array_range(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-        """The array sectors with a copy in the sync positions [lo, hi), outward: to be held."""
+        """Return the array range to suspend for the sync positions [lo, hi), rounded outward."""
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
         first = lo_sectors // self.chunk_sectors * self.raid_disks // self.copies
         return self._clip(first * self.chunk_sectors, self._end_of(hi_sectors))
 
     def copy_range(self, lo_sectors: int, hi_sectors: int) -> tuple[int, int]:
-        """The array sectors to copy for the sync positions [lo, hi): whose first copy is there.
+        """Return the array sectors whose first copy lies in the sync positions [lo, hi).
 
-        Neighbouring windows share nothing, leave out nothing, and all below `hi` is complete.
+        Adjacent windows get ranges without overlap or gap, so a sync is complete below `hi`.
         """
         if self.level == 1 or lo_sectors >= hi_sectors:
             return self._clip(lo_sectors, hi_sectors) if self.level == 1 else (0, 0)
@@ -137,7 +134,7 @@ class Geometry:
         return lo, max(lo, min(hi_sectors, self.array_sectors))
 
     def sync_position(self, array_sector: int) -> int:
-        """The sync position from which on `array_sector` has not been copied (start of its row)."""
+        """Return the sync position at the start of the row that holds `array_sector`."""
         if array_sector >= self.array_sectors:
             return self.size_sectors
         if self.level == 1:
@@ -147,7 +144,7 @@ class Geometry:
 
 
 def _follows(piece: Piece, after: Piece) -> bool:
-    """Whether `after` lies right behind `piece` on the same devices."""
+    """Whether `after` directly follows `piece` on the same devices."""
     return all(
         one.role == two.role and one.offset_sectors + piece.length_sectors == two.offset_sectors
         for one, two in zip(piece.copies, after.copies, strict=True)
@@ -155,7 +152,7 @@ def _follows(piece: Piece, after: Piece) -> bool:
 
 
 def differing_sectors(one: bytes | memoryview, two: bytes | memoryview) -> int:
-    """In how many sectors two copies of a stretch are not the same."""
+    """Count the sectors in which two copies differ."""
     differing = 0
     for at in range(0, len(one), _COMPARED_BYTES):
         ours, theirs = (bytes(copy[at : at + _COMPARED_BYTES]) for copy in (one, two))
@@ -168,7 +165,7 @@ def differing_sectors(one: bytes | memoryview, two: bytes | memoryview) -> int:
 
 
 def geometry_of(state: ArrayState) -> Geometry:
-    """The geometry of a committed state. GeometryError for what is not supported."""
+    """Return the geometry of an array. Raise GeometryError if it is unsupported."""
     if state.level == 1 and state.raid_disks >= 1:
         return Geometry(1, state.raid_disks, 0, state.used_sectors)
     copies = copies_of(state.layout)

@@ -1,9 +1,9 @@
-"""Piecing data together from copies with bad sectors, for both drivers. Pure.
+"""Reconstruction of data from copies with bad sectors, as pure functions for both drivers.
 
-Poison stands for a sector whose data is missing: in a buffer where a read has failed, and on a
-member that was recovered without that sector. Any write replaces it, so every node can tell by
-itself whether an unreadable sector has been rewritten. Outside the committed unreadable ranges no
-member holds poison, so the same bytes are an application's data there.
+*Poison* is a byte pattern that marks a lost sector, in a buffer after a failed read or on a member
+that was recovered without the sector. Any write replaces it, so each node can see by itself whether
+an unreadable sector has been rewritten. Members hold poison only in the committed unreadable
+ranges. Anywhere else the same bytes are application data.
 """
 
 import errno
@@ -17,12 +17,12 @@ from mdcluster.core.ranges import Ranges
 SECTOR_BYTES: Final = 512
 PAGE_SECTORS: Final = 8
 MEDIUM_ERRORS: Final = (errno.EIO, errno.ENODATA, errno.EILSEQ)
-"""Of a read, while the rest of the disk can be read."""
+"""The errors that a read of a bad sector returns while the rest of the disk still works."""
 _ALL: Final = ((0, 1 << 64),)
 
 
 class Unread(bytes):
-    """The content of a copy, with poison in the `failed` sectors of the array."""
+    """The data read from one copy, with poison in the array sectors that `failed` lists."""
 
     failed: Ranges = ()
 
@@ -40,7 +40,7 @@ class Unread(bytes):
 
 
 class Salvage(NamedTuple):
-    """data: with poison in the `unreadable` ranges. writes: for each copy, what to write to it."""
+    """The merged `data`, with poison where it is `unreadable`, and the ranges to write per copy."""
 
     data: bytes
     unreadable: Ranges
@@ -49,7 +49,7 @@ class Salvage(NamedTuple):
 
 
 def poison(lo_sectors: int, hi_sectors: int) -> bytes:
-    """For these sectors of the array. An on-disk format: docs/internals/FORMAT.md."""
+    """Return the poison for these array sectors, in the format of docs/internals/FORMAT.md."""
     lines = (b"mdcluster: lost sector %020d\n" % n for n in range(lo_sectors, hi_sectors))
     return b"".join(line.ljust(SECTOR_BYTES, b"\xde") for line in lines)
 
@@ -66,9 +66,9 @@ def salvage(
     unit_sectors: int,
     listed: Ranges = _ALL,
 ) -> Salvage:
-    """Each sector from the first copy that has it.
+    """Merge the copies, taking each sector from the first copy that could be read there.
 
-    unit_sectors: the smallest write. listed: where a member may hold poison.
+    `unit_sectors` is the smallest possible write. Members may hold poison in the `listed` ranges.
     """
     doubtful = [ranges.union(listed, _failed(copy)) for copy in copies]
     chosen: list[bytes] = []
@@ -89,7 +89,7 @@ def salvage(
         for one, to_write in zip(found, writes, strict=True):
             differs = one not in (good, None)
             mismatched += differs and kind in LOOKING
-            # Like md, every kind of sync repairs a bad sector; only some make the copies equal.
+            # As in md, every kind of sync rewrites bad sectors, but only some fix mismatches.
             equalizes = kind not in (SyncKind.CHECK, SyncKind.RECOVER)
             if (differs and equalizes) or (one is None and good is not None):
                 to_write.append((unit, unit + unit_sectors))
@@ -99,7 +99,7 @@ def salvage(
 
 
 def for_recovering(lo_sectors: int, found: Salvage, kind: SyncKind, unit_sectors: int) -> Ranges:
-    """What a recovering member gets. A repair brings it no poison, so that needs no listing."""
+    """Return the ranges to write to a recovering member. A check or repair skips lost sectors."""
     whole = ((lo_sectors, lo_sectors + len(found.data) // SECTOR_BYTES),)
     if kind not in LOOKING:
         return whole
