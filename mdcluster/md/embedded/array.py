@@ -1,18 +1,19 @@
-"""One array of the embedded driver: its members, application I/O, and what follows an error.
+"""One array of the embedded driver: application I/O and the handling of member errors.
 
-Rules, as md has them for arrays with external metadata and external bad block lists:
+The rules follow those of md for arrays with external metadata and external bad block lists:
 
-* an array that was started admits no write before the first `activate`;
-* a member that failed an access is never read or written again; it is `blocked` and reported
-  once; the array is write-pending until it was failed, unblocked and the array activated;
-* a bad sector is no failure of its member: it is read from a mirror, and reported for a repair;
-* a write is done on the members that are left and then held until the array is no longer
-  write-pending, also one that was admitted before the failure;
-* the last good member of a group of roles that share data never goes: its errors are EIO, and
-  no deadline ends the waiting for it.
+* A newly started array admits no write before the first `activate`.
+* A member that fails an access is never read or written again. It becomes `blocked` and is reported
+  once. The array is write-pending until `fail` and `unblock` of the member, and `activate`.
+* A bad sector does not fail its member. It is read from a mirror and reported for repair.
+* A write completes on the remaining members, but is not acknowledged while the array is
+  write-pending, even if it was admitted before the failure. So no node can read the old data from
+  the failed member after the acknowledgement.
+* The last good member of a mirror set is never dropped. Its errors return EIO, and its I/O has no
+  deadline.
 
-`activate` is a little stricter than the kernel's bit: while a member is still blocked it
-releases nothing, so an error between the last look and `activate` cannot slip through.
+Unlike in the kernel, `activate` unblocks nothing while a member is still blocked. An error between
+the last status sample and `activate` therefore cannot go unnoticed.
 """
 
 import asyncio
@@ -42,15 +43,15 @@ from mdcluster.metadata.slot import bits_of, has_head
 
 _LOG = logging.getLogger(__name__)
 _PIECES_AT_ONCE = 32
-_TRIM_STEP_SECTORS = 32768  # short, because suspending a range waits for the step in flight
-_TRIM_CHUNKS = 16  # bits that a long trim sets with one bitmap write
+_TRIM_STEP_SECTORS = 32768  # kept short, because suspending a range waits for the step in flight
+_TRIM_CHUNKS = 16  # the number of bits that a long trim sets in one bitmap write
 _Submit = Callable[[Attached, int, Piece], IoRequest]
-"""Starts the write of a piece at a sector of a member."""
+"""A function that submits the write of a piece to a member, at the given member sector."""
 
 
 @dataclass(frozen=True, slots=True)
 class ArraySettings:
-    """What an array needs besides its state and members. report: called once per failed member."""
+    """An array's options and callbacks. `report` is called once per failed member."""
 
     slot_offset_sectors: int
     read_only: bool
@@ -61,7 +62,7 @@ class ArraySettings:
 
 
 class EmbeddedArray:
-    """A set-up array. Read, write, flush, trim are the block device (OSError)."""
+    """An assembled array. Its I/O methods implement `BlockBackend` and raise OSError."""
 
     def __init__(
         self, state: ArrayState, members: Iterable[Attached], settings: ArraySettings
@@ -81,9 +82,9 @@ class EmbeddedArray:
         )
         self.bad_sectors = BadSectors(self.members, state.unreadable, settings.report_bad_sectors)
         self.pinned = state.resync_sectors is not None or any(slot.dirty for slot in state.slots)
-        self.avoided: frozenset[DeviceId] = frozenset()  # by balanced reads
+        self.avoided: frozenset[DeviceId] = frozenset()  # balanced reads use these members last
         self.resyncing = False
-        self.reads_until_ms: int | None = None  # a spectator's read lease
+        self.reads_until_ms: int | None = None  # the end of a spectator's read lease
         self._torn = False
         self.slot_offset_sectors = settings.slot_offset_sectors
         self._read_only = settings.read_only or settings.slot_offset_sectors < 0
@@ -101,25 +102,24 @@ class EmbeddedArray:
             settings.clear_after_s,
         )
 
-    # --- the block device ------------------------------------------------------------------
+    # --- block device interface ------------------------------------------------------------
 
     @property
     def size_bytes(self) -> int:
-        """Size of the array, as applications see it."""
+        """The size of the array as applications see it."""
         return self.geometry.array_sectors_of(self.shown_sectors) * SECTOR_BYTES
 
     @property
     def read_only(self) -> bool:
-        """Whether writes are refused."""
         return self._read_only or self.shut
 
     @property
     def spectated(self) -> bool:
-        """Whether nothing at all is written, neither bits nor data, for as long as it runs."""
+        """Whether this is a spectator's array, which never writes data or bitmap bits."""
         return self._read_only
 
     async def read(self, offset_bytes: int, length_bytes: int) -> memoryview:
-        """Read whole blocks of `align_bytes`."""
+        """Read a range whose offset and length are multiples of `align_bytes`."""
         lo, hi = self._sectors(offset_bytes, length_bytes)
         self.writes.refuse_if_closed()
         pieces = list(self.geometry.pieces(lo, hi))
@@ -144,7 +144,7 @@ class EmbeddedArray:
         fua: bool = False,
         wanted: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Write whole blocks; returns when it may be acknowledged."""
+        """Write whole blocks, and return once the write may be acknowledged."""
         lo, hi = self._sectors(offset_bytes, len(data))
         buffer = aligned(data)
 
@@ -156,20 +156,20 @@ class EmbeddedArray:
         await self._write(lo, hi, hi, submit, wanted)
 
     async def flush(self) -> None:
-        """Make what was acknowledged durable on all members."""
+        """Make all acknowledged writes durable on all members."""
         self.writes.refuse_if_closed()
         if not self._read_only:
             await self._flush_members()
             await self.writes.released()
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
-        """Punch a hole into every copy. Ignored once a member has shown that it cannot."""
+        """Punch a hole in every copy. Do nothing once a member has rejected hole punching."""
         await self.discard(offset_bytes, length_bytes, lambda: True)
 
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
-        """`trim` for as long as it is `wanted`. Each step follows the rules of a write."""
+        """Trim the range in steps while `wanted()` is true. Each step is handled like a write."""
         lo, end = self._sectors(offset_bytes, length_bytes)
 
         def submit(member: Attached, at: int, piece: Piece) -> IoRequest:
@@ -188,7 +188,7 @@ class EmbeddedArray:
             raise OSError(errno.EINVAL, "beyond the end of the array")
         return offset_bytes // SECTOR_BYTES, (offset_bytes + length_bytes) // SECTOR_BYTES
 
-    # --- writing ---------------------------------------------------------------------------
+    # --- write path ------------------------------------------------------------------------
 
     async def _write(
         self, lo: int, hi: int, dirty_hi: int, submit: _Submit, wanted: Callable[[], bool]
@@ -199,9 +199,9 @@ class EmbeddedArray:
         ticket = await self.writes.enter(lo, hi)
         chunks, everywhere = None, False
         try:
-            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # the array has shrunk meanwhile
+            if dirty_hi * SECTOR_BYTES > self.size_bytes:  # The array shrank during the wait.
                 raise OSError(errno.EINVAL, "beyond the end of the array")
-            if not wanted():  # others may have written here since, on this node or another
+            if not wanted():  # A disconnected client's write could overwrite newer data.
                 raise OSError(errno.ECONNABORTED, "the client of this write has disconnected")
             if self.has_bitmap:
                 chunks = await self.bitmap.begin(lo, dirty_hi)
@@ -231,8 +231,11 @@ class EmbeddedArray:
         return everywhere
 
     async def _write_piece(self, piece: Piece, submit: _Submit) -> bool:
-        """False if a role has missed it; OSError if no good member has it, or one that lacks it
-        stays in use for the last copy of other data: then other nodes read that one, too."""
+        """Write all copies of a piece, and return whether every role received the write.
+
+        Raise OSError if no good member took the write, or if it failed on a member that stays in
+        use as the last copy of other data, because other nodes still read that member.
+        """
         members = [(m, copy) for copy in piece.copies for m in self.members.of_role(copy.role)]
         requests = [submit(m, m.at(copy), piece) for m, copy in members]
         if requests and await IoGroup(requests).succeeded:
@@ -247,12 +250,12 @@ class EmbeddedArray:
         )
         took = [m for (m, _), ok in zip(members, done, strict=True) if ok]
         if not any(member.readable for member in took):
-            for member in took:  # it recovers, and may be past here: nobody would copy this again
+            for member in took:  # A recovery that is past this range would not undo the write.
                 self.members.failed(member, "accepted a write that failed on the last good member")
             raise OSError(errno.EIO, f"array {self.name}: the write failed on every good member")
         for (member, _), ok in zip(members, done, strict=True):
             if not ok and member.readable:
-                self._torn = True  # both stay in use: once it is stopped here this is copied
+                self._torn = True  # The copies differ until the resync after this node's next stop.
                 text = f"the write failed on {member.io.path}, which cannot be set faulty"
                 raise OSError(errno.EIO, f"array {self.name}: {text}")
         return all(done) and {copy.role for _, copy in members} == {c.role for c in piece.copies}
@@ -265,7 +268,7 @@ class EmbeddedArray:
         return True
 
     async def _flush_members(self) -> bool:
-        """True if a role has missed it; OSError if a group has no good member."""
+        """Flush, and return whether a role missed it. Raise OSError if a whole mirror set did."""
 
         async def flush(member: Attached) -> bool:
             if member.failed:
@@ -285,15 +288,16 @@ class EmbeddedArray:
             raise OSError(errno.EIO, f"array {self.name}: the flush failed on every good member")
         return self.members.incomplete or not all(done)
 
-    # --- reading ---------------------------------------------------------------------------
+    # --- read path -------------------------------------------------------------------------
 
     async def _read_piece(self, piece: Piece) -> memoryview:
         tried: set[DeviceId] = set()
-        damaged = 0  # copies
+        damaged = 0  # the number of copies with bad sectors or poison
         self._check_read_lease()
         while (found := self.choose(piece, tried)) is not None:
             member, copy = found
-            buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)  # no fault of the member
+            # Allocate outside the `try`, so that lack of memory is not taken for a member error.
+            buffer = pooled_buffer(piece.length_sectors * SECTOR_BYTES)
             self._retrying += bool(tried)
             listed = self.bad_sectors.unreadable
             listed = listed if listed and self.bad_sectors.may_have_poison(piece) else ()
@@ -303,16 +307,16 @@ class EmbeddedArray:
                 damaged += 1
                 self.bad_sectors.read_failed(piece)
             except OSError:
-                pass  # reported; another member may have it
+                pass  # `MemberSet.read` has reported the error. Try the next copy.
             else:
-                self._check_read_lease()  # the daemon may have been frozen meanwhile
+                self._check_read_lease()  # The daemon may have been frozen during the read.
                 if not (listed and has_poison(piece.lo_sectors, buffer, listed)):
                     return buffer
                 damaged += 1
             finally:
                 self._retrying -= bool(tried)
                 tried.add(member.entry.device)
-        if damaged > 1:  # perhaps in different sectors
+        if damaged > 1:  # The copies may be damaged in different sectors, so try to merge them.
             unit = self.align_bytes // SECTOR_BYTES
             listed = self.bad_sectors.unreadable
             copies = [x for *_, x in await self.bad_sectors.read_copies(piece, unit, Purpose.DATA)]
@@ -329,7 +333,7 @@ class EmbeddedArray:
     def choose(
         self, piece: Piece, tried: set[DeviceId] | None = None, *, first: bool = False
     ) -> tuple[Attached, Copy] | None:
-        """The member to read a piece from; while pinned, or if asked so, the first in sync."""
+        """Pick the member to read from. `first` or pinned reads select the first in-sync member."""
         good = [
             (m, copy)
             for copy in piece.copies
@@ -338,27 +342,27 @@ class EmbeddedArray:
         ]
         if not good:
             return None
-        # What a write has left on some members only, or does so now, must not come and go.
+        # Copies can differ during a write or after a torn write. One source keeps reads stable.
         unequal = self._torn or self.writes.meets(piece.lo_sectors, piece.hi_sectors)
         if first or unequal or self.pinned or self.resyncing:
             return good[0]
         good = [one for one in good if one[0].entry.device not in self.avoided] or good
         return good[next(self._turn) % len(good)]
 
-    # --- members -----------------------------------------------------------------------------
+    # --- member changes and reshaping --------------------------------------------------------
 
     @property
     def finished_everywhere(self) -> bool:
-        """Whether every admitted write that is over was finished on every non-faulty member."""
+        """Whether every finished write reached every member that is not faulty."""
         return not self._torn and not self.members.failure_pending
 
     @property
     def thread_idle(self) -> bool:
-        """No access is being repeated."""
+        """Whether no failed read is being retried on another member."""
         return not self._retrying
 
     async def attach(self, member: Attached) -> None:
-        """Take a member in. With a role: it has our bits, and every write from the return on."""
+        """Attach a member. If it has a role, it gets this node's bitmap and all later writes."""
         entry = member.entry
         if entry.device in self.members:
             raise DriverError(f"array {self.name}: {member.io.path} is already a member")
@@ -374,7 +378,7 @@ class EmbeddedArray:
         try:
             await self.bitmap.rewrite()
             await self.writes.drain()
-            member.io.refuse_if_late()  # a write from before it was removed may be late by now
+            member.io.refuse_if_late()  # A write from its last attachment may have timed out now.
         except OSError as error:
             self.members.drop(member)
             raise DriverError(
@@ -385,7 +389,7 @@ class EmbeddedArray:
             raise
 
     async def set_raid_disks(self, raid_disks: int) -> None:
-        """A write finds the roles of one shape or of the other: those in flight come first."""
+        """Change the number of roles once writes have drained, so that no write spans a change."""
         if self.geometry.level != 1 or raid_disks < 1:
             raise DriverError(f"array {self.name}: cannot change to {raid_disks} raid devices")
         shape = replace(self.geometry, raid_disks=raid_disks)
@@ -394,10 +398,10 @@ class EmbeddedArray:
             self.geometry = shape
 
     async def set_size(self, size_sectors: int, shown_sectors: int) -> None:
-        """What is cut off is refused from here on, and what was in flight there comes first."""
+        """Resize the array. A shrink refuses new I/O beyond the end and drains the writes there."""
         shape = replace(self.geometry, size_sectors=size_sectors)
         for member in (m for m in self.members if not m.failed):
-            with suppress(OSError):  # the next line tells, if it matters
+            with suppress(OSError):  # `_check_size` raises if the old size is too small.
                 await member.io.update_size()
             self._check_size(member, shape)
         if not self.bitmap.reaches(shape.array_sectors):
@@ -420,7 +424,7 @@ class EmbeddedArray:
             )
 
     def check(self, member: Attached) -> None:
-        """DriverError if the member is too small, too coarse, or its slot meets its data."""
+        """Raise DriverError if the member's size, block size, role or offsets do not fit."""
         entry, io = member.entry, member.io
         self._check_size(member, self.geometry)
         if io.align_bytes > self.align_bytes:
@@ -448,10 +452,10 @@ class EmbeddedArray:
             self.writes.pending = True
             self.bitmap.need_all()
 
-    # --- the bitmap slot --------------------------------------------------------------------
+    # --- bitmap slot I/O --------------------------------------------------------------------
 
     async def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
-        """Record writes in this slot, or (-1) in none."""
+        """Record writes in this bitmap slot, or in none if the offset is -1."""
         end = self.geometry.array_sectors
         async with self.writes.locked(0, end):
             if slot_offset_sectors >= 0:
@@ -461,7 +465,7 @@ class EmbeddedArray:
                     if chunk_sectors not in (0, self.bitmap.chunk_sectors):
                         self.bitmap = await self.bitmap.replaced(chunk_sectors)
                     await self.bitmap.rewrite()
-                    if not self.finished_everywhere:  # a member lacks writes that have no bits
+                    if not self.finished_everywhere:  # A member missed writes that set no bits.
                         await self.bitmap.need(0, end)
                 except OSError as error:
                     raise DriverError(f"array {self.name}: cannot add a bitmap: {error}") from error
@@ -485,21 +489,21 @@ class EmbeddedArray:
             )
 
     async def load_bits(self) -> None:
-        """Take over what stands in the own slot; until it is copied, reads are pinned."""
+        """Load this node's bitmap slot from the members, and pin reads if any chunk is dirty."""
         found = await self._raw_slots(self.slot_offset_sectors)
         self.bitmap.load(union(map(bits_of, found)))
-        # A head is the kernel's, whose slot this was. Copies differ if a member was attached while
-        # the array was stopped here.
+        # A slot has a header if the kernel driver used it last. Its copies differ if a member was
+        # attached while this node was not running the array.
         if any(map(has_head, found)) or len(set(found)) > 1:
             await self.bitmap.rewrite()
         self.pinned = self.pinned or self.bitmap.any_needed()
 
     async def read_slot(self, offset_sectors: int) -> bytes:
-        """The union of a slot over all that have a role. DriverError if none of them answers."""
+        """Return the union of a slot's copies. Raise DriverError if no member can be read."""
         return union(map(bits_of, await self._raw_slots(offset_sectors)))
 
     async def _raw_slots(self, offset_sectors: int) -> list[bytes]:
-        """As it stands on each of them; all set where the last good member cannot tell."""
+        """Read a slot from each member with a role. An unreadable last copy counts as all dirty."""
         found = []
         for member in self.members:
             if member.role < 0 or member.failed:
@@ -519,7 +523,7 @@ class EmbeddedArray:
         return found
 
     async def _prepare_clear(self) -> bool:
-        """Before bits are cleared: what they stand for is durable on every member, or they stay."""
+        """Flush the members, and return whether they all have the data, so bits may be cleared."""
         if self._read_only or self.members.degraded or self.members.failure_pending:
             return False
         try:
@@ -534,7 +538,7 @@ def _next_multiple(number: int, step: int) -> int:
 
 
 def _unless_failed(results: Iterable[bool | BaseException]) -> list[bool]:
-    """The results, or the first error among them."""
+    """Return the results, or raise the first exception among them."""
     good = []
     for result in results:
         if isinstance(result, BaseException):
@@ -544,7 +548,7 @@ def _unless_failed(results: Iterable[bool | BaseException]) -> list[bool]:
 
 
 def _batches(pieces: Iterable[Piece]) -> Iterable[list[Piece]]:
-    """At most so many pieces are under way for one request."""
+    """Group the pieces into batches, which limits the concurrent I/O of one request."""
     source = iter(pieces)
     while batch := list(itertools.islice(source, _PIECES_AT_ONCE)):
         yield batch

@@ -1,4 +1,4 @@
-"""Reading around the bad sectors of an embedded array, and telling the cluster of them."""
+"""Bad sectors of an embedded array: reading around them and reporting them to the cluster."""
 
 from collections.abc import Callable
 
@@ -12,11 +12,11 @@ from mdcluster.md.raid import Piece
 from mdcluster.md.salvage import PAGE_SECTORS, Unread
 
 REPORT_AGAIN_MS = 60_000
-"""A sector that a write does not repair must not cause a repair at each read."""
+"""The time between reports of one bad sector, so that not every read of it triggers a repair."""
 
 
 class BadSectors:
-    """unreadable: as committed. report: asks for a repair of these ranges."""
+    """An array's bad sectors. `unreadable` is the committed list; `report` requests a repair."""
 
     def __init__(
         self, members: MemberSet, unreadable: Ranges, report: Callable[[Ranges], None]
@@ -51,9 +51,9 @@ class BadSectors:
     async def read_copies(
         self, piece: Piece, unit_sectors: int, purpose: Purpose
     ) -> list[tuple[Attached, int, bytes]]:
-        """(member, sector on it, data) of each copy in sync, with poison for its bad sectors.
+        """Return (member, member sector, data) for each in-sync copy, with poison for bad sectors.
 
-        OSError if a member fails altogether.
+        Raise OSError if a whole member fails.
         """
         found = []
         for copy in piece.copies:
@@ -68,7 +68,7 @@ class BadSectors:
     async def _read(
         self, member: Attached, at: int, span: tuple[int, int], unit: int, purpose: Purpose
     ) -> bytes:
-        """Whole, else page by page, else block by block: a disk takes seconds for each error."""
+        """Read the span, retrying by page and then by block, since each error can take seconds."""
         lo, hi = span
         buffer = aligned_buffer((hi - lo) * SECTOR_BYTES)
         try:

@@ -1,9 +1,9 @@
-"""The own write-intent bitmap slot of one array of the embedded driver.
+"""This node's write-intent bitmap for one array of the embedded driver.
 
-A bit is on stable storage of every member before a write to its chunk is issued; writes that
-come together share one bitmap write. A bit is cleared some seconds after the last write to its
-chunk, unless the array is degraded or a sync still has to copy it (*needed*, md's NEEDED_MASK;
-drivers/md/md-bitmap.c). The raw format is that of :mod:`mdcluster.metadata.bitmap`.
+A bit is durable on every member before a write to its chunk is issued. Concurrent writes share one
+bitmap write. A bit is cleared a few seconds after the last write to its chunk, unless the array is
+degraded or the chunk is *needed*, which means that a sync still has to copy it (NEEDED_MASK in
+drivers/md/md-bitmap.c). `mdcluster.metadata.bitmap` defines the on-disk format.
 """
 
 import asyncio
@@ -16,11 +16,11 @@ from mdcluster.metadata import bitmap as raw
 PAGE_BYTES: Final = 4096
 
 SlotWriter = Callable[[int, bytes], Awaitable[None]]
-"""Write at this offset in bytes of the slot, durable. OSError if no good member took it."""
+"""Writes durably at a byte offset in the slot, and raises OSError if no good member succeeds."""
 
 
 class SlotBitmap:
-    """Bits over array sectors, in memory and (as what `write` made durable) on the members."""
+    """The in-memory state of a bitmap slot. Changes go to the members through `write`."""
 
     def __init__(
         self,
@@ -35,12 +35,12 @@ class SlotBitmap:
         self.chunk_sectors = chunk_sectors
         self.size_bytes = size_bytes
         self._count = raw.chunk_count(covered_sectors, chunk_sectors)
-        self._bits = bytearray(self.size_bytes)  # as it is to be on the members
-        self._durable = bytearray(self.size_bytes)  # set for certain on the members
+        self._bits = bytearray(self.size_bytes)  # the intended contents of the slot
+        self._durable = bytearray(self.size_bytes)  # the bits known to be set on all members
         self._needed = bytearray(self.size_bytes)
         self._writers: Counter[int] = Counter()
-        self._written_s: dict[int, float] = {}  # lately: when the last write ended
-        self._idle = bytearray(self.size_bytes)  # neither of the two: to be cleared if not needed
+        self._written_s: dict[int, float] = {}  # when each recently written chunk was last written
+        self._idle = bytearray(self.size_bytes)  # dirty chunks without a current or recent write
         self._pages: set[int] = set()
         self._changes = 0
         self._committed = 0
@@ -54,7 +54,7 @@ class SlotBitmap:
     # --- application writes -------------------------------------------------------------
 
     async def begin(self, lo_sectors: int, hi_sectors: int) -> range:
-        """Before a write: its bits are durable on return. Give the range back to `end`."""
+        """Durably set the bits for a write. Pass the returned chunks to `end` after the write."""
         chunks = raw.chunks_of(lo_sectors, hi_sectors, self.chunk_sectors)
         for chunk in chunks:
             self._writers[chunk] += 1
@@ -68,7 +68,7 @@ class SlotBitmap:
         return chunks
 
     def end(self, chunks: range, *, everywhere: bool) -> None:
-        """After a write. everywhere: no member missed it; else the chunks have to be copied."""
+        """Finish a write. Unless it succeeded `everywhere`, mark its chunks for the next sync."""
         now_s = asyncio.get_running_loop().time()
         for chunk in chunks:
             self._writers[chunk] -= 1
@@ -79,33 +79,33 @@ class SlotBitmap:
             raw.set_range(self._needed, chunks.start, chunks.stop)
         self._clean_later()
 
-    # --- syncs ---------------------------------------------------------------------------
+    # --- syncs and reshaping -------------------------------------------------------------
 
     async def need(self, lo_sectors: int, hi_sectors: int) -> None:
-        """Set the bits of [lo, hi) to be copied; durable on return."""
+        """Durably set the bits of [lo, hi), and mark these chunks for the next sync."""
         chunks = raw.chunks_of(lo_sectors, hi_sectors, self.chunk_sectors)
         raw.set_range(self._needed, chunks.start, chunks.stop)
         await self._set(chunks)
 
     async def merge(self, bits: bytes) -> None:
-        """Set what is set in `bits`, to be copied; durable on return."""
+        """Durably set the given bits, and mark their chunks for the next sync."""
         self._need_bits(bits)
         for first, end in raw.extents(bits, self._count):
             self._change(range(first, end))
         await self._commit()
 
     def need_all(self) -> None:
-        """A member failed: what it may have lost from its cache is all that is dirty now."""
+        """Mark all dirty chunks for a sync, since a failed member may have lost cached writes."""
         self._need_bits(bytes(self._bits))
 
     async def rewrite(self) -> None:
-        """Write the whole slot again: there is a new member. Durable on return."""
+        """Durably write the whole slot again, for example for a new member."""
         self._touch(0, 8 * self.size_bytes)
         await self._commit()
 
     async def replaced(self, chunk_sectors: int) -> "SlotBitmap":
-        """An empty successor with another chunk size. This one writes nothing any more."""
-        async with self._clearing, self._lock:  # a cancelled write could still land
+        """Close this bitmap, and return an empty bitmap with the new chunk size."""
+        async with self._clearing, self._lock:  # Wait, as a cancelled write could still land.
             await self.close()
         return SlotBitmap(
             self.covered_sectors,
@@ -117,32 +117,31 @@ class SlotBitmap:
         )
 
     def reaches(self, covered_sectors: int) -> bool:
-        """Whether the slot has room for the bits of so many sectors."""
+        """Whether the slot has room for a bitmap that covers `covered_sectors`."""
         return raw.slot_bytes(covered_sectors, self.chunk_sectors) <= self.size_bytes
 
     def cover(self, covered_sectors: int) -> None:
-        """Stand for so many sectors. What lies behind them needs no copying any more."""
+        """Resize the bitmap to `covered_sectors`. Chunks beyond the new end need no more sync."""
         count = raw.chunk_count(covered_sectors, self.chunk_sectors)
         if count < self._count:
             self.copied(count * self.chunk_sectors, self.covered_sectors)
         self.covered_sectors, self._count = covered_sectors, count
 
     def any_needed(self) -> bool:
-        """Whether a sync has anything to copy."""
+        """Whether any chunk is waiting for a sync."""
         return any(self._needed)
 
     def load(self, bits: bytes) -> None:
-        """What stood in the slot when the array was assembled: to be copied."""
+        """Load the bits found on disk at assembly, and mark their chunks for the next sync."""
         self._need_bits(bits)
         self._bits[:] = self._needed
-        self._durable[:] = bytes(self.size_bytes)  # perhaps not on all members
+        self._durable[:] = bytes(self.size_bytes)  # Some members may lack the loaded bits.
 
     def copied(self, lo_sectors: int, hi_sectors: int) -> None:
-        """[lo, hi) is equal everywhere: chunks that end in it need no copying any more.
+        """Record that all members are equal in [lo, hi), so the chunks that end there are synced.
 
-        A chunk that starts before `lo` counts: what is below was complete before. What nobody
-        has written to lately is due for `clear_idle` at once: were this node to die, it would be
-        copied again for nothing.
+        This includes a chunk that starts before `lo`, because earlier steps copied its first part.
+        Chunks without recent writes may be cleared at once, or a crash would resync them again.
         """
         first = lo_sectors // self.chunk_sectors
         at_end = hi_sectors >= self.covered_sectors
@@ -158,20 +157,20 @@ class SlotBitmap:
         self._clean_later()
 
     def needed(self, lo_sectors: int, hi_sectors: int) -> Iterator[tuple[int, int]]:
-        """The stretches of [lo, hi) that a sync has to copy, in rising order."""
+        """Yield the parts of [lo, hi) that a sync has to copy, in ascending order."""
         bits = bytes(self._needed)
         return raw.sector_extents(bits, hi_sectors, self.chunk_sectors, lo_sectors=lo_sectors)
 
-    # --- clearing ------------------------------------------------------------------------
+    # --- clearing bits -------------------------------------------------------------------
 
     async def clear_idle(self, *, all_idle: bool = False) -> None:
-        """Clear what nobody writes and nobody needs; all_idle: without waiting for its age."""
-        async with self._clearing:  # nothing becomes idle during a flush that has missed it
+        """Clear the bits of idle chunks that need no sync. `all_idle` skips the usual delay."""
+        async with self._clearing:  # No chunk may age into `_idle` during the flush.
             self._grow_idle(all_idle)
             due = self._due()
             if not raw.count(due) or not await self._prepare_clear():
                 return
-            # What was written meanwhile may not be durable yet, however long ago it was.
+            # Keep the bits of chunks written during the flush, whose data may not be durable yet.
             for first, end in raw.extents(_in_both(due, self._due())):
                 raw.clear_range(self._idle, first, end)
                 raw.clear_range(self._bits, first, end)
@@ -179,14 +178,14 @@ class SlotBitmap:
             await self._commit()
 
     def _grow_idle(self, all_idle: bool) -> None:
-        """By what was written long enough ago."""
+        """Mark chunks as idle once their last write is older than the clearing delay."""
         latest_s = asyncio.get_running_loop().time() - (0 if all_idle else self._clear_after_s)
         for chunk in [chunk for chunk, at_s in self._written_s.items() if at_s <= latest_s]:
             del self._written_s[chunk]
             raw.set_range(self._idle, chunk, chunk + 1)
 
     def _due(self) -> bytes:
-        """What is idle and not needed."""
+        """Return the bits that may be cleared, because their chunks are idle and need no sync."""
         word = int.from_bytes(self._idle, "little") & ~int.from_bytes(self._needed, "little")
         return word.to_bytes(self.size_bytes, "little")
 
@@ -200,15 +199,15 @@ class SlotBitmap:
             try:
                 await self.clear_idle()
             except OSError:
-                return  # reported by the writer of the slot; a set bit too many does no harm
+                return  # `_write` has reported the error, and extra set bits are harmless.
 
     async def close(self) -> None:
-        """End the clearing."""
+        """Stop the background task that clears bits."""
         if self._cleaner is not None:
             self._cleaner.cancel()
             await asyncio.wait([self._cleaner])
 
-    # --- the slot on the members ----------------------------------------------------------
+    # --- writing the slot to the members --------------------------------------------------
 
     def _need_bits(self, bits: bytes) -> None:
         for first, end in raw.extents(bits, self._count):
@@ -230,7 +229,7 @@ class SlotBitmap:
         self._changes += 1
 
     async def _commit(self) -> None:
-        """Make all changes so far durable; who waits for the lock finds its own taken along."""
+        """Make all changes durable. Callers that wait for the lock share one write."""
         wanted = self._changes
         async with self._lock:
             if self._committed >= wanted:
@@ -247,14 +246,14 @@ class SlotBitmap:
 
     async def _commit_pages(self, lo: int, hi: int) -> None:
         content = bytes(self._bits[lo:hi])
-        # What is being cleared may be gone from now on.
+        # Bits that this write clears stop counting as durable before the write is issued.
         self._durable[lo:hi] = _in_both(self._durable[lo:hi], content)
         await self._write(lo, content)
         self._durable[lo:hi] = content
 
 
 def _runs(numbers: set[int]) -> Iterator[tuple[int, int]]:
-    """Runs [first, end) of neighbouring numbers, in rising order."""
+    """Yield the runs [first, end) of consecutive numbers, in ascending order."""
     for first in sorted(n for n in numbers if n - 1 not in numbers):
         end = first + 1
         while end in numbers:

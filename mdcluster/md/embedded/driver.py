@@ -1,8 +1,7 @@
-"""The embedded md driver: arrays in user space over image files or block devices.
+"""The embedded driver, which runs arrays in user space on image files or block devices.
 
-Same semantics as the kernel's arrays with external metadata (see :mod:`mdcluster.md.driver`), no
-root, no module. Every running array is a block device for NBD clients on the unix socket
-`<nbd_dir>/<array name>.sock`. Raw access for the same process: :meth:`EmbeddedDriver.backend`.
+It has the semantics of `mdcluster.md.driver`, but needs neither root nor a kernel module. Each
+running array is served over NBD on the Unix socket `<nbd_dir>/<array name>.sock`.
 """
 
 import asyncio
@@ -42,16 +41,16 @@ from mdcluster.md.nbd.server import NbdServer
 from mdcluster.md.raid import GeometryError, geometry_of
 
 DRAIN_S: Final = 1.0
-"""How long a stop waits for reads and flushes that were begun."""
+"""How long a stop waits for the reads and flushes in flight."""
 TELL_S: Final = 5.0
-"""After so long a stop says what it waits for."""
+"""The time after which an unfinished stop logs a warning."""
 _LOG = logging.getLogger(__name__)
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,63}")
 
 
 @dataclass(eq=False, slots=True)
 class _Running:
-    """An assembled array and what hangs on it."""
+    """An assembled array with its sync and its NBD server."""
 
     array: EmbeddedArray
     socket: Path
@@ -64,12 +63,11 @@ class _Running:
 
 
 class EmbeddedDriver:
-    """:class:`mdcluster.md.driver.MdDriver` in user space.
+    """The user-space implementation of `MdDriver`.
 
-    gate_check is called in I/O threads, right before each write of a sync.
-    bitmap_clear_ms: how long after the last write a bit is cleared. alone: whether no other daemon
-    runs on this host, which might use the same block devices. before_write is called in I/O threads
-    before any write to a member, and refuses it by raising OSError.
+    I/O threads call `gate_check` right before each write of a sync, and `before_write`, which may
+    raise OSError, before every write. A bit is cleared `bitmap_clear_ms` after the last write to
+    its chunk. `alone` returns whether this is the only daemon on the host.
     """
 
     serial_holds: Final = False
@@ -85,7 +83,6 @@ class EmbeddedDriver:
         alone: Callable[[], bool] = lambda: True,
         before_write: Callable[[str, Identity], None] | None = None,
     ) -> None:
-        """Nothing is opened. ValueError for figures that could never work."""
         if write_deadline_ms < 1 or bitmap_clear_ms < 1:
             raise ValueError("deadline and clear time must be positive")
         self._nbd_dir = nbd_dir
@@ -97,7 +94,7 @@ class EmbeddedDriver:
         self._arrays: dict[ArrayId, _Running] = {}
         self._read_leases: dict[ArrayId, int] = {}
 
-    # --- start and stop ---------------------------------------------------------------------
+    # --- starting and stopping arrays -------------------------------------------------------
 
     @property
     def strangers(self) -> tuple[str, ...]:
@@ -125,11 +122,9 @@ class EmbeddedDriver:
 
     @property
     def outlives_daemon(self) -> bool:
-        """They live in this process."""
         return False
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
-        """Nothing runs in a process that has just begun."""
         return ()
 
     async def assemble(
@@ -140,7 +135,7 @@ class EmbeddedDriver:
         *,
         read_only: bool,
     ) -> None:
-        """Open the members, load the own slot. DriverError leaves nothing open."""
+        """Open the members and load this node's bitmap slot. On error, close all members again."""
         if state.uuid in self._arrays:
             raise DriverError(f"array {state.name} is already assembled")
         socket = self._socket_of(state)
@@ -207,7 +202,7 @@ class EmbeddedDriver:
         return array
 
     async def run(self, array: ArrayId) -> None:
-        """Serve it; writes wait for the first `activate`. Running already is fine."""
+        """Start the array's NBD server, unless it is running or the array exposes no data."""
         running = self._of(array)
         if running.server is not None or not running.array.shown_sectors:
             return
@@ -224,7 +219,7 @@ class EmbeddedDriver:
         running.server = server
 
     async def set_read_only(self, array: ArrayId, on: bool) -> None:
-        """Clients that connect from now on are told."""
+        """Set or clear read-only mode. NBD clients see the new flag when they next connect."""
         running = self._of(array)
         if on and not running.array.shut:
             _refuse_in_use(running)
@@ -236,7 +231,7 @@ class EmbeddedDriver:
     async def why_in_use(self, array: ArrayId) -> str:
         running = self._of(array)
         if running.array.members.failure_pending and not running.array.spectated:
-            await asyncio.sleep(DRAIN_S)  # a committed failure is unblocked within moments
+            await asyncio.sleep(DRAIN_S)  # A committed failure should be unblocked by then.
         try:
             _refuse_in_use(running)
         except ArrayBusyError as error:
@@ -244,14 +239,14 @@ class EmbeddedDriver:
         return ""
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """Stop serving, flush, clear the bits nobody needs, close the members."""
+        """Stop the NBD server, flush, clear the bits of clean chunks, and close the members."""
         running = self._of(array)
         if not force:
             _refuse_in_use(running)
         return await self._shut(array, running)
 
     async def _shut(self, array: ArrayId, running: _Running) -> bool:
-        """Begun again after a cancellation, it goes on where it was."""
+        """Quiesce the array and close its members. A cancelled call can safely be repeated."""
         tell = asyncio.get_running_loop().call_later(
             TELL_S,
             _LOG.warning,
@@ -268,7 +263,7 @@ class EmbeddedDriver:
         return running.array.finished_everywhere
 
     async def _quiesce(self, running: _Running) -> None:
-        """Return when nobody uses it and nothing sent to any member can still land."""
+        """Disconnect all users, and wait until no write can still reach a member."""
         target = running.array
         target.writes.close()
         await target.writes.finished()
@@ -277,54 +272,49 @@ class EmbeddedDriver:
         if running.sync is not None:
             await running.sync.stop()
         await target.bitmap.close()
-        with suppress(OSError):  # reported as a failed member; bits that stay set do no harm
+        with suppress(OSError):  # The member error is already reported. Extra bits are harmless.
             await target.bitmap.clear_idle(all_idle=True)
         await target.members.writes_returned()
 
     async def close(self) -> None:
-        """Stop all arrays, clients or not: what was not acknowledged never will be.
-
-        Returns when nothing that was sent to any member can still land.
-        """
+        """Force-stop all arrays, and wait until no write can still reach a member."""
         await asyncio.gather(*(self._shut(*item) for item in list(self._arrays.items())))
 
-    # --- members ----------------------------------------------------------------------------
+    # --- member changes ---------------------------------------------------------------------
 
     async def fail(self, array: ArrayId, device: DeviceId) -> None:
-        """DriverError for the last good member, except on a spectator. It interrupts a sync."""
+        """Set a member faulty and interrupt any sync. Only a spectator may fail its last copy."""
         running = self._of(array)
         failed = running.array.members.fail(device, even_last=running.array.spectated)
         if failed and running.sync is not None:
             running.sync.interrupt()
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """`fail` already blocks every write that is in flight."""
+        """Call `fail`, which in this driver already blocks every write in flight."""
         await self.fail(array, device)
 
     async def hasten(self, array: ArrayId, failed: Iterable[DeviceId], *, free: bool) -> None:
-        """Nobody waits for them here."""
+        """Do nothing, because `fail` never waits in this driver."""
 
     async def unblock(self, array: ArrayId, device: DeviceId) -> None:
-        """DriverError for a blocked member that is not faulty; nothing for one not here."""
         self._of(array).array.members.unblock(device)
 
     async def activate(self, array: ArrayId) -> None:
-        """Release all held writes; nothing while a member is (again) blocked."""
+        """Unblock all writes, unless a member is still blocked."""
         self._of(array).array.members.activate()
 
     async def remove(self, array: ArrayId, device: DeviceId) -> None:
-        """DriverError if it is in use."""
         await self._of(array).array.members.remove(device)
 
     async def add(self, array: ArrayId, member: Member, path: str) -> None:
-        """DriverError if it does not fit, or a late write may still land on it."""
+        """Raise DriverError if the member does not fit, or has a timed-out write in flight."""
         running = self._of(array)
         target = running.array
         if running.sync is not None:
             running.sync.interrupt()
         here = {one.entry.device: one for one in target.members}
         if member.device in here and here[member.device].entry.role < 0 <= member.role:
-            await self.remove(array, member.device)  # a spare gets its role
+            await self.remove(array, member.device)  # A spare is reattached to give it a role.
         attached = await self._open(member, path, target.spectated)
         try:
             await target.attach(attached)
@@ -342,19 +332,17 @@ class EmbeddedDriver:
         return ""
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
-        """From here on the members are read."""
         for device in devices:
             self._of(array).array.members.take_in(device)
 
-    # --- shape --------------------------------------------------------------------------------
+    # --- reshaping ----------------------------------------------------------------------------
 
     async def set_raid_disks(self, array: ArrayId, raid_disks: int) -> None:
-        """As the kernel's raid1_reshape: members close ranks."""
         self._refuse_in_sync(array, "its number of members")
         await self._of(array).array.set_raid_disks(raid_disks)
 
     async def set_size(self, array: ArrayId, size_sectors: int, shown_sectors: int) -> None:
-        """NBD clients see a new size when they connect again; behind the end they get errors."""
+        """Resize the array. NBD clients see the new size only when they reconnect."""
         if size_sectors != self._of(array).array.geometry.size_sectors:
             self._refuse_in_sync(array, "its size")
         await self._of(array).array.set_size(size_sectors, shown_sectors)
@@ -372,13 +360,13 @@ class EmbeddedDriver:
                 f"array {running.array.name}: {what} cannot change during a {running.sync.kind}"
             )
 
-    # --- holds, reads, bits -------------------------------------------------------------------
+    # --- suspended ranges, read selection and bitmaps -----------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         self._of(array).array.bad_sectors.set_unreadable(unreadable)
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Array sectors. Look at `status(...).clean` afterwards before trusting it."""
+        """Suspend writes to these array sectors. The caller must then check `ArrayStatus.clean`."""
         writes = self._of(array).array.writes
         writes.suspend(lo_sectors, hi_sectors)
         if lo_sectors < hi_sectors:
@@ -388,7 +376,7 @@ class EmbeddedDriver:
         return self._of(array).array.writes.count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        """In force at once; returns when what was in flight has drained."""
+        """Suspend all new writes and drain the writes in flight, or resume writing."""
         writes = self._of(array).array.writes
         writes.all_held = on
         writes.changed()
@@ -399,7 +387,7 @@ class EmbeddedDriver:
         self._of(array).array.avoided = frozenset(devices)
 
     async def pin_reads(self, array: ArrayId, on: bool) -> None:
-        """Read from the first member in sync only, or from all in turn."""
+        """Read only from the first in-sync member if `on`, otherwise from all members in turn."""
         self._of(array).array.pinned = on
 
     async def allow_reads(self, array: ArrayId, until_ms: int) -> None:
@@ -408,7 +396,7 @@ class EmbeddedDriver:
             running.array.reads_until_ms = until_ms
 
     async def set_bits(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
-        """Sync positions, mapped outward; the chunks will be copied by the next sync."""
+        """Mark the chunks that overlap these sync positions for the next sync to copy."""
         target = self._writable(array)
         try:
             await target.bitmap.need(*target.geometry.array_range(lo_sectors, hi_sectors))
@@ -416,7 +404,6 @@ class EmbeddedDriver:
             raise DriverError(f"array {target.name}: bits cannot be set: {error}") from error
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """Each slot is read from every member that has a role."""
         target = self._writable(array)
         for offset in slot_offsets_sectors:
             bits = await target.read_slot(offset)
@@ -425,14 +412,13 @@ class EmbeddedDriver:
             except OSError as error:
                 raise DriverError(f"array {target.name}: bits cannot be merged: {error}") from error
 
-    # --- syncs --------------------------------------------------------------------------------
+    # --- sync operations ----------------------------------------------------------------------
 
     def check_sources_with(self, find_foreign_write: SourceCheck) -> None:
         self._find_foreign_write = find_foreign_write
 
     async def start_sync(self, array: ArrayId, kind: SyncKind, position_sectors: int) -> None:
-        """DriverError if one was started and not stopped, a member recovers first, or the array is
-        read-only."""
+        """Raise DriverError if the array is read-only, already syncing or needs recovery first."""
         running, target = self._of(array), self._writable(array)
         if running.sync is not None:
             raise DriverError(f"array {target.name}: a {running.sync.kind} was already started")
@@ -454,14 +440,12 @@ class EmbeddedDriver:
         running.sync = Sync(target, kind, position_sectors, self._gate_check, find)
 
     async def limit_sync(self, array: ArrayId, hi_sectors: int) -> SyncStep:
-        """DriverError if a member fails or the sync is stopped; GateShutError from the gate."""
         sync = self._of(array).sync
         if sync is None:
             raise DriverError(f"array {self._of(array).array.name}: no sync was started")
         return await sync.limit(hi_sectors)
 
     async def stop_sync(self, array: ArrayId) -> None:
-        """No sync: nothing to do."""
         running = self._of(array)
         sync = running.sync
         if sync is not None:
@@ -470,16 +454,15 @@ class EmbeddedDriver:
                 running.sync = None
 
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
-        """Sync positions. Without a sync: by the bitmap."""
+        """Return the next sync position to copy. If no sync is running, the bitmap decides."""
         running = self._of(array)
         if running.sync is not None:
             return running.sync.next_dirty(from_sectors)
         return next_dirty(running.array, from_sectors)
 
-    # --- looking ------------------------------------------------------------------------------
+    # --- queries ------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
-        """As it is now."""
         running = self._of(array)
         target, sync = running.array, running.sync
         return ArrayStatus(
@@ -504,15 +487,13 @@ class EmbeddedDriver:
         )
 
     def arrays(self) -> tuple[ArrayId, ...]:
-        """The assembled ones."""
         return tuple(self._arrays)
 
     def backend(self, array: ArrayId) -> EmbeddedArray:
-        """The block device itself (:class:`mdcluster.md.nbd.server.BlockBackend`)."""
+        """Return the array as a `BlockBackend`, for I/O from this process without NBD."""
         return self._of(array).array
 
     def listen(self, events: DriverEvents) -> None:
-        """From now on."""
         self._listeners.append(events)
 
     def _of(self, array: ArrayId) -> _Running:
@@ -539,7 +520,7 @@ def _refuse_in_use(running: _Running) -> None:
             f"array {target.name} is in use: {running.openers} NBD client(s),"
             f" {target.writes.in_flight} write(s) not finished"
         )
-    if target.members.failure_pending and not target.spectated:  # which holds no writes
+    if target.members.failure_pending and not target.spectated:  # A spectator has no writes.
         raise ArrayBusyError(
             f"array {target.name}: a member failure has not been applied on every node yet"
         )

@@ -1,7 +1,6 @@
-"""The members of one array of the embedded driver: which are good, and what an error changes.
+"""The member states of an embedded array, and their transitions.
 
-The rules stand in :mod:`mdcluster.md.embedded.array`; here is the state of each member and every
-transition of it: failed (by an error), faulty (by `fail`), blocked, taken in, removed.
+`mdcluster.md.embedded.array` lists the rules that these transitions implement.
 """
 
 import errno
@@ -31,52 +30,51 @@ from mdcluster.md.salvage import MEDIUM_ERRORS
 _LOG = logging.getLogger(__name__)
 _T = TypeVar("_T")
 BAD_RANGES_MAX: Final = 20
-"""A member with more bad places in an hour is failed, as by md's max_read_errors."""
+"""A member with more bad ranges than this in an hour is failed, like md's max_read_errors."""
 REFUSAL_REPORT_MS: Final = 10_000
 _HOUR_MS: Final = 3_600_000
 _REFUSALS: Final = (errno.ENOSPC, errno.EDQUOT, errno.ENODATA, errno.EILSEQ)
-"""Errors that concern one request, and would be the same on any node."""
+"""Errors that affect only one request, and that any other node would also get."""
 
 
 class BadSectorError(OSError):
-    """A read failed on a member that is otherwise in order."""
+    """A read failed on a member that is otherwise healthy."""
 
 
 @dataclass(eq=False, slots=True)
 class Attached:
-    """A member in use here."""
+    """A member that is attached to an array on this node."""
 
     entry: MemberEntry
     io: MemberIo
     in_sync: bool
-    failed: bool = False  # met an error: out of use, whatever was committed about it
-    faulty: bool = False  # `fail` was called
+    failed: bool = False  # no longer used on this node, even if the failure is not yet committed
+    faulty: bool = False  # set by `fail`, when the committed failure is applied
     blocked: bool = False
     unacknowledged_errors: int = 0
     reported: bool = False
-    bad: Ranges = ()  # on the member: reads that have failed since `bad_since_ms`
+    bad: Ranges = ()  # the member sectors whose reads have failed since `bad_since_ms`
     bad_since_ms: int = 0
 
     @property
     def role(self) -> int:
-        """Its place in the array, -1 for a spare."""
+        """The member's role in the array, or -1 for a spare."""
         return self.entry.role
 
     @property
     def readable(self) -> bool:
-        """Its data is up to date and it answers."""
         return self.in_sync and not self.failed
 
     def at(self, copy: Copy) -> int:
-        """Where on the member a copy lies, in sectors."""
+        """Return the member sector at which `copy` starts."""
         return self.entry.data_offset_sectors + copy.offset_sectors
 
 
 class MemberSet:
-    """All attached members.
+    """The attached members of one array.
 
-    report: called once per failed member; on_failure: when one with a role goes out of use.
-    report_refusal: now and then, while the last good member refuses single requests.
+    `report` is called once per failed member, and `on_failure` when a member with a role goes out
+    of use. `report_refusal` is called, rate-limited, while the last good member rejects requests.
     """
 
     def __init__(
@@ -91,12 +89,12 @@ class MemberSet:
         report_refusal: Callable[[DeviceId, str], None] = lambda *_: None,
     ) -> None:
         self._report_refusal = report_refusal
-        self._report_refusal_ms = 0  # not before
+        self._report_refusal_ms = 0  # the earliest time for the next `report_refusal`
         self.name = name
         self.geometry = geometry
         self._members = {member.entry.device: member for member in members}
         self._writes = writes
-        self._detached: list[MemberIo] = []  # with writes that have not returned
+        self._detached: list[MemberIo] = []  # detached members that still have writes in flight
         self._report = report
         self._on_failure = on_failure
 
@@ -107,25 +105,24 @@ class MemberSet:
         return device in self._members
 
     def put(self, member: Attached) -> None:
-        """Attach it."""
         self._members[member.entry.device] = member
 
     def drop(self, member: Attached) -> None:
-        """Detach it; its writes are waited for by `writes_returned` all the same."""
-        member.failed = True  # for writes that are on their way to it: they miss it
+        """Detach a member. `writes_returned` still waits for its outstanding writes."""
+        member.failed = True  # Writes in progress must count as having missed this member.
         del self._members[member.entry.device]
         self._detached = [io for io in (*self._detached, member.io) if io.writes_in_flight]
         self._writes.changed()
 
     async def writes_returned(self) -> None:
-        """Wait, however long, until nothing sent to any member, detached or not, can still land."""
+        """Wait without a deadline until no write can reach any attached or detached member."""
         for io in (*(member.io for member in self), *self._detached):
             await io.writes_returned()
 
     async def read(
         self, member: Attached, at: int, into: memoryview, purpose: Purpose = Purpose.DATA
     ) -> None:
-        """As `tried`, but a bad sector does not fail the member: BadSectorError."""
+        """Read through `tried`. A bad sector raises BadSectorError and does not fail the member."""
         reading = member.io.start_read(at, into, purpose).future
         span = at, at + len(into) // SECTOR_BYTES
         await self.tried(member, reading, f"read of sector {at}", (span, purpose))
@@ -146,7 +143,7 @@ class MemberSet:
                 span[0],
             )
         member.bad = ranges.coarsened(ranges.union(member.bad, [span]), BAD_RANGES_MAX + 1)
-        # A sync repairs what it meets, and may be replacing this very member.
+        # A sync never fails a member for bad sectors. It repairs them, or is replacing the member.
         tolerated = len(member.bad) <= BAD_RANGES_MAX or purpose is Purpose.COPY
         return tolerated or self.is_last_good(member)
 
@@ -157,10 +154,10 @@ class MemberSet:
         what: str,
         reads: tuple[Range, Purpose] | None = None,
     ) -> _T:
-        """The access; if it fails, so does the member. The last good one is waited for.
+        """Await `access`, and fail the member if the access fails or times out.
 
-        A late write that was answered EIO could undo a later one when it lands; and there is
-        no other member to go to.
+        The last good member has no deadline. There is no mirror to fall back on, and a timed-out
+        write that was answered with EIO could later overwrite newer data.
         """
         try:
             return await access
@@ -187,11 +184,11 @@ class MemberSet:
             raise
 
     def of_role(self, role: int) -> list[Attached]:
-        """The members with this role that are in use: two while one replaces the other."""
+        """Return the working members in this role. There are two during a replacement."""
         return [m for m in self._members.values() if m.role == role and not m.failed]
 
     def close_ranks(self, shape: Geometry) -> None:
-        """Those with a role keep their order and take the roles 0, 1, ... of the new shape."""
+        """Move the members that have a role to the roles 0, 1, ... of `shape`, keeping order."""
         ranked = sorted((m for m in self if m.role >= 0), key=lambda m: m.role)
         if len(ranked) > shape.raid_disks:
             raise DriverError(
@@ -203,41 +200,41 @@ class MemberSet:
 
     @property
     def degraded(self) -> bool:
-        """Whether a role has no member that is in sync and answers."""
+        """Whether some role has no working in-sync member."""
         roles = {m.role for m in self._members.values() if m.readable}
         return not roles.issuperset(range(self.geometry.raid_disks))
 
     @property
     def incomplete(self) -> bool:
-        """Whether a role has no member that gets the writes."""
+        """Whether some role has no member that receives writes, not even a recovering member."""
         roles = {m.role for m in self._members.values() if not m.failed}
         return not roles.issuperset(range(self.geometry.raid_disks))
 
     @property
     def recovering(self) -> list[Attached]:
-        """Members that have a role, answer, and are not in sync."""
+        """The working members that have a role and are not yet in sync."""
         members = self._members.values()
         return [m for m in members if m.role >= 0 and not m.in_sync and not m.failed]
 
     @property
     def failure_pending(self) -> bool:
-        """Whether a failure waits to be committed, applied and released."""
+        """Whether a member failure has yet to be committed, applied and unblocked."""
         return self._writes.pending or any(m.blocked for m in self._members.values())
 
     @property
     def writes_in_flight(self) -> int:
-        """Writes outstanding on the members that are not faulty."""
+        """The number of outstanding writes on the members that are not faulty."""
         return sum(m.io.writes_in_flight for m in self._members.values() if not m.faulty)
 
     def is_last_good(self, member: Attached) -> bool:
-        """Whether data would be lost to reads without it."""
+        """Whether the member holds the only readable copy of some data."""
         good = {m.role for m in self._members.values() if m.readable and m is not member}
         return member.readable and any(
             member.role in group and group.isdisjoint(good) for group in self.geometry.groups
         )
 
     def failed(self, member: Attached, why: str) -> None:
-        """An access failed: take the member out of use, hold writes, report it."""
+        """Report a failed access. Unless the member is a last copy, drop it and block writes."""
         if member.failed:
             return
         last = self.is_last_good(member)
@@ -259,8 +256,7 @@ class MemberSet:
         self._writes.changed()
 
     def fail(self, device: DeviceId, *, even_last: bool = False) -> bool:
-        """`faulty`; a member in use becomes blocked and the array write-pending. False if it is
-        faulty already."""
+        """Set a member faulty and block writes. Return False if it was already faulty."""
         member = self.attached(device)
         if member.faulty:
             return False
@@ -275,7 +271,7 @@ class MemberSet:
         return True
 
     def unblock(self, device: DeviceId) -> None:
-        """`-blocked`. A device that is not here has nothing to unblock."""
+        """Clear a faulty member's `blocked` flag. Ignore a device that is not attached."""
         member = self._members.get(device)
         if member is None:
             return
@@ -287,7 +283,7 @@ class MemberSet:
         self._writes.changed()
 
     def activate(self) -> None:
-        """`active`: admit writes, and release the held ones, unless a member is blocked again."""
+        """Admit new writes and unblock the waiting writes, unless a member is still blocked."""
         self._writes.starting = False
         self._writes.pending = any(m.blocked and m.role >= 0 for m in self._members.values())
         self._writes.changed()
@@ -301,7 +297,7 @@ class MemberSet:
         await member.io.close()
 
     def take_in(self, device: DeviceId) -> None:
-        """A recovered member may be read from here on."""
+        """Mark a recovered member as in sync, so that reads may use it."""
         member = self.attached(device)
         if member.failed:
             raise MemberLostError(f"array {self.name}: {member.io.path} is failed, not recovered")
@@ -311,14 +307,14 @@ class MemberSet:
         member.entry = replace(member.entry, state=MemberState.IN_SYNC)
 
     def attached(self, device: DeviceId) -> Attached:
-        """DriverError if it is not a member here."""
+        """Return the member, or raise DriverError if it is not attached on this node."""
         member = self._members.get(device)
         if member is None:
             raise DriverError(f"array {self.name}: device {device} is not attached on this node")
         return member
 
     def status(self) -> tuple[MemberStatus, ...]:
-        """In the order of roles, spares last."""
+        """Return the members' states, ordered by role, with spares last."""
         found = sorted(self._members.values(), key=lambda m: (m.role < 0, m.role, m.entry.number))
         return tuple(
             MemberStatus(

@@ -1,11 +1,12 @@
-"""The copying of one sync pass of the embedded driver, stretch by stretch, up to a limit.
+"""The copy loop for a resync, recovery, check or repair in the embedded driver.
 
-Each stretch is locked against local writes, read from the first member in sync and written to
-the targets, two stretches at a time so that reading and writing overlap. The gate is asked in
-the I/O thread right before each write. Nothing is copied while a failure is pending.
+The loop copies *stretches* of up to 1 MiB, two at a time, so that reads and writes overlap. Each
+stretch is locked against local writes, read from the first in-sync member and written to the
+targets. Other nodes have suspended their writes, so the source cannot change during the copy. The
+I/O thread checks the write gate right before each write. A pending failure stops all copying.
 
-Between a read and its write, the members are checked for foreign writes. A program that formats
-a disk begins at its front, so data that was read before a clean check is the array's.
+The sources are checked for foreign writes between each read and its write. A program that formats
+a disk starts at the front, so data that was read before a clean check still belongs to the array.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ _EQUALIZING: Final = (SyncKind.RESYNC, SyncKind.BITMAP, SyncKind.REPAIR)
 
 
 class Sync:
-    """One started sync. Positions are sync positions (see :mod:`mdcluster.md.raid`)."""
+    """A running sync. Its positions are sync positions, as defined in `mdcluster.md.raid`."""
 
     def __init__(
         self,
@@ -58,7 +59,7 @@ class Sync:
         array.resyncing = kind in _EQUALIZING
 
     async def limit(self, hi_sectors: int) -> SyncStep:
-        """Copy up to `hi`. DriverError if it fails or is stopped, GateShutError from the gate."""
+        """Copy up to `hi_sectors`. Raise DriverError on an error or stop, or GateShutError."""
         if self._running is not None and not self._running.done():
             raise DriverError(f"array {self._array.name}: the sync is already running")
         hi_sectors = min(hi_sectors, self._array.geometry.size_sectors)
@@ -66,11 +67,11 @@ class Sync:
         return await asyncio.shield(self._running)
 
     def interrupt(self) -> None:
-        """The step under way, and any later one, raises; `stop` is to follow."""
+        """Make the current step and all later steps raise. The caller must still call `stop`."""
         self._stopping = True
 
     async def stop(self) -> None:
-        """Return once no copying write is outstanding, late ones included."""
+        """Stop copying, and wait for all writes of the sync, including timed-out writes."""
         self._stopping = True
         if self._running is not None:
             await asyncio.gather(self._running, return_exceptions=True)
@@ -79,7 +80,7 @@ class Sync:
         self._array.resyncing = False
 
     def next_dirty(self, from_sectors: int) -> int:
-        """The next sync position with something to copy; the size of a member if none."""
+        """Return the next sync position to copy, or the component size if there is none."""
         geometry = self._array.geometry
         if not self.by_bitmap:
             return min(from_sectors, geometry.size_sectors)
@@ -87,7 +88,7 @@ class Sync:
 
     @property
     def by_bitmap(self) -> bool:
-        """Whether only what is dirty in the own slot is copied (md ignores positions then)."""
+        """Whether the sync copies only the chunks that are dirty in this node's bitmap slot."""
         if self.kind is SyncKind.RECOVER:
             targets = self._array.members.recovering
             return bool(targets) and all(m.entry.by_bitmap for m in targets)
@@ -98,7 +99,7 @@ class Sync:
         """Whether some member gets poison for the sectors that no member can supply."""
         return self.kind not in LOOKING and bool(self._array.members.recovering)
 
-    # --- one step -----------------------------------------------------------------------------
+    # --- copying one step ---------------------------------------------------------------------
 
     async def _copy_to(self, hi_sectors: int) -> SyncStep:
         lo, hi = self._array.geometry.copy_range(self.position_sectors, hi_sectors)
@@ -106,7 +107,7 @@ class Sync:
         planned = sum(_length(stretch) for stretch in self._stretches(plan))
         self._broken, self._copied, self._mismatched = False, 0, 0
         self._unreadable = ()
-        listed = self._array.bad_sectors.unreadable  # what is listed later may have been skipped
+        listed = self._array.bad_sectors.unreadable  # The step may skip ranges listed after this.
         self._refuse_if_pending()
         stretches = self._stretches(plan)
         await _all_of(self._work(stretches) for _ in range(DEPTH))
@@ -123,7 +124,7 @@ class Sync:
                 and not self._array.members.incomplete
             ):
                 self._array.bitmap.copied(lo, hi)
-                with suppress(OSError):  # reported as a failed member; bits too many do no harm
+                with suppress(OSError):  # The error is already reported. Extra bits are harmless.
                     await self._array.bitmap.clear_idle()
         self.position_sectors = max(self.position_sectors, hi_sectors)
         position = self.position_sectors
@@ -137,17 +138,17 @@ class Sync:
             yield lo, hi
 
     def _stretches(self, extents: list[tuple[int, int]]) -> Iterator[list[Piece]]:
-        """What there is to copy: neighbouring pieces, a buffer full at a time."""
+        """Split the extents into lists of pieces to copy, each of which fits one buffer."""
         for lo, hi in extents:
             for at in range(lo, hi, STRETCH_SECTORS):
                 pieces = self._array.geometry.pieces(at, min(at + STRETCH_SECTORS, hi))
-                # A repair also reads a last copy: that may be what has a bad sector.
+                # A repair also reads pieces without a mirror, since they may have a bad sector.
                 every = self.kind is SyncKind.REPAIR
                 if stretch := [piece for piece in pieces if every or self._targets(piece)]:
                     yield stretch
 
     async def _work(self, stretches: Iterator[list[Piece]]) -> None:
-        """Copy what no other worker has taken. The buffer is its own, and dropped on an error."""
+        """Copy stretches from the shared iterator. The buffer is never reused after an error."""
         buffer = aligned_buffer(STRETCH_SECTORS * SECTOR_BYTES)
         for stretch in stretches:
             if self._stopping or self._broken:
@@ -173,10 +174,10 @@ class Sync:
         await self._salvage(piece)
 
     async def _salvage(self, piece: Piece) -> None:
-        """Each sector from a mirror that has it."""
+        """Sync a piece with bad sectors, taking each sector from a mirror that can supply it."""
         array, lo = self._array, piece.lo_sectors
         unit = array.align_bytes // SECTOR_BYTES
-        self._source(piece)  # raises if there is none
+        self._source(piece)  # raises DriverError if no member is in sync
         try:
             copies = await array.bad_sectors.read_copies(piece, unit, Purpose.COPY)
         except OSError as error:
@@ -210,7 +211,7 @@ class Sync:
         await _all_of(self._write(member, at, data) for member, at in targets)
 
     async def _compare(self, piece: Piece) -> None:
-        """As md's process_checks: a repair writes only where something differs."""
+        """Count mismatches. A repair rewrites the differing copies, as md's process_checks does."""
         source, at = self._source(piece)
         data = await self._read(source, at, piece)
         others = [(m, at, await self._read(m, at, piece)) for m, at in self._targets(piece)]
@@ -222,7 +223,7 @@ class Sync:
                 await self._write(member, at, data)
 
     async def _check_sources(self) -> None:
-        """One check covers all reads that ended before it began."""
+        """Raise DriverError on a foreign write. One check covers all reads that ended before it."""
         needed = self._checks_begun + 1
         async with self._checking:
             if self._find_foreign_write is not None and self._last_clean_check < needed:
@@ -242,7 +243,7 @@ class Sync:
         return found[0], found[0].at(found[1])
 
     def _targets(self, piece: Piece) -> list[tuple[Attached, int]]:
-        """Where a piece is written to: (member, sector on it)."""
+        """Return (member, member sector) for each copy to write, or to compare with the source."""
         source = self._array.choose(piece, first=True)
         targets = []
         for copy in piece.copies:
@@ -287,7 +288,7 @@ class Sync:
 
         await _all_of(flush(member) for member in targets)
         self._refuse_if_pending()
-        self._refuse_if_stopped()  # a member that was added meanwhile lacks what was copied
+        self._refuse_if_stopped()  # A member that was added during the step lacks the copied data.
 
     def _failed(self, member: Attached, what: str, error: OSError) -> DriverError:
         why = f"{what}: {error.strerror or error}"
@@ -307,7 +308,7 @@ class Sync:
 
 
 def next_dirty(array: EmbeddedArray, from_sectors: int) -> int:
-    """The next sync position that is to be copied by the bitmap; the size of a member if none."""
+    """Return the next dirty sync position in the bitmap, or the component size if none is left."""
     geometry = array.geometry
     lo, hi = geometry.copy_range(from_sectors, geometry.size_sectors)
     found = next(array.bitmap.needed(lo, hi), None)
@@ -317,7 +318,7 @@ def next_dirty(array: EmbeddedArray, from_sectors: int) -> int:
 
 
 async def _all_of(calls: Iterable[Coroutine[None, None, None]]) -> None:
-    """Wait for all, then raise the first error: nothing goes on behind the caller's back."""
+    """Wait for all calls before raising the first error, so that no I/O is left running."""
     for result in await asyncio.gather(*calls, return_exceptions=True):
         if isinstance(result, BaseException):
             raise result

@@ -1,10 +1,11 @@
-"""Which writes of an array may go on, which wait, and which are in flight.
+"""Admission and draining of the writes of an embedded array.
 
-New writes wait until the array was activated for the first time, while it is write-pending (a
-member failed), while all is held, and where they meet the held range, a stretch that the own
-copying has locked, or a write in flight.
-A write that failed and is held by that counts as drained, as in md (6.1): whoever drains looks
-afterwards whether the array is clean.
+A new write waits before the first `activate`, while a member failure is pending, and while all
+writes are suspended. It also waits if it overlaps the suspended range, a range that the local sync
+has locked, or a write in flight.
+
+As in md of Linux 6.1, a write that a failure has blocked counts as drained. After a drain, the
+caller must therefore check that the array is clean.
 """
 
 import asyncio
@@ -23,12 +24,11 @@ class Ticket:
     held: bool = False
 
     def overlaps(self, lo_sectors: int, hi_sectors: int) -> bool:
-        """Whether the two have a sector in common."""
         return self.lo_sectors < hi_sectors and lo_sectors < self.hi_sectors
 
 
 class _Signal:
-    """Wakes all who wait for it at that moment."""
+    """A notification that wakes the tasks that are currently waiting, and is not remembered."""
 
     def __init__(self) -> None:
         self._given: asyncio.Event | None = None
@@ -44,7 +44,7 @@ class _Signal:
 
 
 class Writes:
-    """The door of one array. All calls on the event loop's thread."""
+    """Admission control for the writes of one array. Use it only on the event loop's thread."""
 
     def __init__(self) -> None:
         self.suspend_lo_sectors = 0
@@ -57,17 +57,17 @@ class Writes:
         self._locked: set[tuple[int, int]] = set()
         self._in_flight: set[Ticket] = set()
         self._changed = _Signal()
-        self._settled = _Signal()  # a write is finished or held: of no use to who waits for more
+        self._settled = _Signal()  # signalled when a write finishes or a failure blocks it
 
     @property
     def in_flight(self) -> int:
-        """Admitted writes that are not finished, held ones included."""
+        """The number of admitted writes that have not finished, including blocked writes."""
         return len(self._in_flight)
 
     async def enter(self, lo_sectors: int, hi_sectors: int) -> Ticket:
-        """Wait until a write to [lo, hi) may be issued. OSError once the array is closed.
+        """Wait until a write to [lo, hi) may be issued. Raise OSError if the array is closed.
 
-        Of those that overlap one is issued at a time, or the members could end up different.
+        Overlapping writes are issued one at a time, or members could apply them in different order.
         """
         while (shut := self._is_shut(lo_sectors, hi_sectors)) or self.meets(lo_sectors, hi_sectors):
             await (self._changed if shut else self._settled).wait()
@@ -77,12 +77,12 @@ class Writes:
         return ticket
 
     def leave(self, ticket: Ticket) -> None:
-        """The write is finished."""
+        """Mark an admitted write as finished."""
         self._in_flight.discard(ticket)
         self._settled.give()
 
     async def released(self, ticket: Ticket | None = None) -> None:
-        """Hold what met a failed member until `pending` is cleared."""
+        """Wait while a member failure is `pending`, and mark `ticket` as blocked by the failure."""
         if ticket is not None and self.pending:
             ticket.held = True
             self._settled.give()
@@ -91,25 +91,25 @@ class Writes:
             await self._changed.wait()
 
     def changed(self) -> None:
-        """Something that writes wait for may have come."""
+        """Wake the waiting writes, so that they check their conditions again."""
         self._changed.give()
 
     def suspend(self, lo_sectors: int, hi_sectors: int) -> None:
-        """Let new writes in exactly [lo, hi) wait."""
+        """Suspend new writes to [lo, hi), replacing the previous suspended range."""
         empty = lo_sectors >= hi_sectors
         self.suspend_lo_sectors = 0 if empty else lo_sectors
         self.suspend_hi_sectors = 0 if empty else hi_sectors
         self.changed()
 
     def meets(self, lo_sectors: int, hi_sectors: int) -> bool:
-        """Whether a write in flight has a sector in [lo, hi)."""
-        for ticket in self._in_flight:  # runs for every request: no generator, no calls
+        """Whether a write in flight overlaps [lo, hi)."""
+        for ticket in self._in_flight:  # This runs for every request, so `overlaps` is inlined.
             if ticket.lo_sectors < hi_sectors and lo_sectors < ticket.hi_sectors:
                 return True
         return False
 
     async def drain(self, lo_sectors: int = 0, hi_sectors: int | None = None) -> None:
-        """Wait for the writes in flight now (that overlap [lo, hi)), except the held ones."""
+        """Wait for the current writes in [lo, hi), by default all. Blocked writes are ignored."""
         waiting = {
             t for t in self._in_flight if hi_sectors is None or t.overlaps(lo_sectors, hi_sectors)
         }
@@ -118,7 +118,7 @@ class Writes:
 
     @asynccontextmanager
     async def locked(self, lo_sectors: int, hi_sectors: int) -> AsyncIterator[None]:
-        """Within, no write that is not held touches [lo, hi)."""
+        """Drain [lo, hi), and keep new writes out of the range until the context exits."""
         stretch = (lo_sectors, hi_sectors)
         self._locked.add(stretch)
         try:
@@ -129,25 +129,24 @@ class Writes:
             self.changed()
 
     def close(self) -> None:
-        """The array is going: all who wait get an error, nothing of theirs is acknowledged."""
+        """Fail all waiting and future writes, so that none of them is acknowledged."""
         self._closed = True
         self.changed()
 
     async def finished(self) -> None:
-        """Wait, however long, until no admitted write is left. Close first: none is admitted then.
+        """Wait without a deadline until all admitted writes have finished.
 
-        Writes held by a failure end with an error once the array is closed.
+        Call `close` first, which stops admission and fails the writes that a failure has blocked.
         """
         while self._in_flight:
             await self._settled.wait()
 
     def refuse_if_closed(self) -> None:
-        """OSError once the array is closed."""
         if self._closed:
             raise OSError(errno.ESHUTDOWN, "the array was closed")
 
     def _is_shut(self, lo_sectors: int, hi_sectors: int) -> bool:
-        """Whether a new write there has to wait for more than the writes in flight."""
+        """Whether a new write to [lo, hi) must wait, apart from overlapping a write in flight."""
         self.refuse_if_closed()
         if self.starting or self.pending or self.all_held:
             return True

@@ -1,4 +1,4 @@
-"""The NBD server in front of embedded arrays."""
+"""The NBD server that exports the arrays of the embedded driver."""
 
 from mdcluster.aliases import forward_to
 

@@ -1,8 +1,6 @@
-"""What an NBD server offers and how a client comes to use it: backend, export, negotiation.
+"""An NBD export: its backend interface, the execution of requests, and the handshake.
 
-A :class:`BlockBackend` is all that is asked of an array; :class:`NbdExport` checks and carries out
-single requests on it, :class:`Negotiation` is the server's side of the fixed newstyle handshake
-(structured replies and TLS are answered "unsupported", as any option it does not know).
+The handshake is fixed newstyle. Structured replies, TLS and unknown options get ERR_UNSUP.
 """
 
 import errno
@@ -29,30 +27,30 @@ from mdcluster.md.nbd.protocol import (
 )
 from mdcluster.md.nbd.socket import StreamSocket
 
-_ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # members are written from it as it is
+_ZEROES: Final = aligned_buffer(1 << 20).toreadonly()  # aligned, so that writes need not copy it
 _PREFERRED_BYTES: Final = 4096
 _OPTIONS_MAX: Final = 256
 
 
 class BlockBackend(Protocol):
-    """What the server needs of an array.
+    """The block device that the server exports.
 
-    All calls may run at the same time. Errors are OSError with an errno (see
-    `nbd_protocol.error_of`). A call is cancelled only by the end of :meth:`NbdServer.stop`.
+    Calls may run concurrently. They raise OSError with an errno, which `error_of` maps to an NBD
+    error. Only `NbdServer.stop` cancels a call, after its drain time.
     """
 
     @property
     def size_bytes(self) -> int:
-        """Size of the array; may grow while it is served."""
+        """The size of the array, which may change while the array is served."""
         ...
 
     @property
     def read_only(self) -> bool:
-        """Whether changes are refused; may change while it is served."""
+        """Whether writes are refused. This may change while the array is served."""
         ...
 
     async def read(self, offset_bytes: int, length_bytes: int) -> bytes | memoryview:
-        """Exactly `length_bytes` from `offset_bytes`; must not change until it was sent."""
+        """Return exactly `length_bytes`. The buffer must not change until the reply is sent."""
         ...
 
     async def write(
@@ -63,9 +61,9 @@ class BlockBackend(Protocol):
         fua: bool,
         wanted: Callable[[], bool],
     ) -> None:
-        """Return when the data may be acknowledged; with `fua`, when it is durable.
+        """Write the data, and return once it may be acknowledged or, with `fua`, is durable.
 
-        `wanted` is asked when nothing keeps the write waiting any more; if not, it is not begun.
+        Call `wanted` after all waiting, just before the write starts. If it is false, do not write.
         """
         ...
 
@@ -74,31 +72,31 @@ class BlockBackend(Protocol):
         ...
 
     async def trim(self, offset_bytes: int, length_bytes: int) -> None:
-        """The range, up to the whole array, holds nothing of use any more; a hint."""
+        """Hint that the data in the range, which may be the whole array, is no longer needed."""
         ...
 
 
 @runtime_checkable
 class DiscardingBackend(Protocol):
-    """A backend whose trim changes data, and so must end with its client as a write does."""
+    """A backend whose trim changes data, so that a trim must stop when its client disconnects."""
 
     async def discard(
         self, offset_bytes: int, length_bytes: int, wanted: Callable[[], bool]
     ) -> None:
-        """Called in place of `trim`."""
+        """Trim the range while `wanted()` is true. The server calls this in place of `trim`."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class NbdExport:
-    """A backend under a name. `align_bytes`, a power of two, is its smallest block."""
+    """A backend with its export name. `align_bytes`, a power of two, is the minimum block size."""
 
     name: str
     backend: BlockBackend
     align_bytes: int
 
     def describe(self) -> Export:
-        """Size and abilities now."""
+        """Return the export's current size and transmission flags."""
         flags = (
             ExportFlag.HAS_FLAGS
             | ExportFlag.SEND_FLUSH
@@ -114,9 +112,9 @@ class NbdExport:
     async def execute(
         self, request: Request, payload: memoryview, wanted: Callable[[], bool]
     ) -> bytes | memoryview:
-        """Carry out one request; the data of a READ, otherwise nothing. Raises OSError.
+        """Execute one request, and return the data of a READ or else b"". Raise OSError on failure.
 
-        wanted: whether its client is still there.
+        `wanted` returns whether the client is still connected.
         """
         backend = self.backend
         error = proto.check_request(
@@ -168,14 +166,14 @@ class NbdExport:
 
 
 class Negotiation:
-    """The handshake of one connection, server side."""
+    """The server side of one connection's handshake."""
 
     def __init__(self, export: NbdExport, stream: StreamSocket) -> None:
         self._export = export
         self._stream = stream
 
     async def run(self) -> bool:
-        """True when transmission starts, False when the client only looked."""
+        """Return True if the transmission phase starts, or False if the client sent ABORT."""
         stream = self._stream
         await stream.send(proto.encode_greeting())
         flags = proto.decode_client_flags(await stream.receive(proto.CLIENT_FLAGS_BYTES))
@@ -190,7 +188,7 @@ class Negotiation:
                 await self._export_name(proto.decode_name(data), flags)
                 return True
             if option.option == Option.ABORT:
-                with suppress(ConnectionError):  # a client need not wait for this answer
+                with suppress(ConnectionError):  # The client may close before it reads the ACK.
                     await self._reply(option, OptionReply.ACK)
                 return False
             if await self._answer(option, data):
@@ -199,7 +197,7 @@ class Negotiation:
 
     async def _export_name(self, name: str, flags: HandshakeFlag) -> None:
         if not self._is_named(name):
-            raise NbdProtocolError(f"there is no export {name!r}")  # this option has no error reply
+            raise NbdProtocolError(f"there is no export {name!r}")  # EXPORT_NAME has no error reply
         padding = b"" if flags & HandshakeFlag.NO_ZEROES else bytes(proto.EXPORT_PADDING_BYTES)
         await self._stream.send(self._export.describe().pack(), padding)
 

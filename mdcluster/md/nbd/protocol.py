@@ -1,9 +1,8 @@
-"""The NBD wire format, fixed newstyle with simple replies: pure bytes in, values out.
+"""The NBD wire format (fixed newstyle, simple replies), shared by the server and the test client.
 
-The server (`nbd`) and the client of the tests share this codec; nothing here does I/O. All figures
-are from the protocol text, https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md,
-and everything is big endian. What arrives is untrusted: each decoder checks lengths and magics
-and raises :class:`NbdProtocolError`, never an error of `struct`.
+The constants are from https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md, and all
+numbers are big-endian. Input is untrusted, so each decoder checks lengths and magic numbers, and
+raises `NbdProtocolError` rather than `struct.error`.
 """
 
 import errno
@@ -21,11 +20,11 @@ OPTION_REPLY_HEADER_BYTES: Final = 20
 GREETING_BYTES: Final = 18
 CLIENT_FLAGS_BYTES: Final = 4
 EXPORT_INFO_BYTES: Final = 10
-EXPORT_PADDING_BYTES: Final = 124  # what NO_ZEROES leaves out after NBD_OPT_EXPORT_NAME
+EXPORT_PADDING_BYTES: Final = 124  # zeros after the reply to EXPORT_NAME, omitted with NO_ZEROES
 
-PAYLOAD_MAX_BYTES: Final = 32 << 20  # what a client may count on when no size is negotiated
+PAYLOAD_MAX_BYTES: Final = 32 << 20  # the limit that clients may assume if none is negotiated
 NAME_MAX_BYTES: Final = 4096
-OPTION_MAX_BYTES: Final = 8192  # a name and about 2000 information requests
+OPTION_MAX_BYTES: Final = 8192  # room for an export name and about 2000 information requests
 
 _GREETING_MAGIC: Final = 0x4E42444D41474943  # "NBDMAGIC"
 _OPTION_MAGIC: Final = 0x49484156454F5054  # "IHAVEOPT"
@@ -44,14 +43,14 @@ _BLOCK_SIZES: Final = struct.Struct(">HIII")
 
 
 class HandshakeFlag(IntFlag):
-    """Sent by the server in its greeting and by the client in answer."""
+    """Flags in the server's greeting and in the client's answer."""
 
     FIXED_NEWSTYLE = 1
     NO_ZEROES = 2
 
 
 class Option(IntEnum):
-    """What a client may ask for while negotiating; any other number is answered ERR_UNSUP."""
+    """The supported handshake options. Any other option is answered with ERR_UNSUP."""
 
     EXPORT_NAME = 1
     ABORT = 2
@@ -61,7 +60,7 @@ class Option(IntEnum):
 
 
 class OptionReply(IntEnum):
-    """Types of replies to an option; bit 31 marks an error."""
+    """The types of reply to an option. Bit 31 marks an error."""
 
     ACK = 1
     SERVER = 2
@@ -73,7 +72,7 @@ class OptionReply(IntEnum):
 
 
 class Info(IntEnum):
-    """Information a client may ask for with INFO and GO; EXPORT comes unasked."""
+    """The information types of the INFO and GO options. EXPORT is always sent."""
 
     EXPORT = 0
     NAME = 1
@@ -81,7 +80,7 @@ class Info(IntEnum):
 
 
 class ExportFlag(IntFlag):
-    """Transmission flags: what an export can do."""
+    """The transmission flags, which announce the capabilities of an export."""
 
     HAS_FLAGS = 1 << 0
     READ_ONLY = 1 << 1
@@ -93,7 +92,7 @@ class ExportFlag(IntFlag):
 
 
 class Command(IntEnum):
-    """Requests of the transmission phase; any other number is answered EINVAL."""
+    """The commands of the transmission phase. Any other command is answered with EINVAL."""
 
     READ = 0
     WRITE = 1
@@ -104,23 +103,21 @@ class Command(IntEnum):
 
 
 class CommandFlag(IntFlag):
-    """Flags of a request."""
-
     FUA = 1
     NO_HOLE = 2
 
 
 class NbdError(MdclusterError):
-    """The root of what the NBD server raises, and the client of the tests."""
+    """The base class of the errors that the NBD server and the test client raise."""
 
 
 class NbdProtocolError(NbdError):
-    """The peer broke the protocol; the connection cannot go on."""
+    """The peer violated the protocol, so the connection must be closed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One request header; a WRITE is followed by `length_bytes` of payload."""
+    """A request header. For a WRITE, `length_bytes` of payload follow."""
 
     command: int
     cookie: int
@@ -129,7 +126,6 @@ class Request:
     flags: int = 0
 
     def pack(self) -> bytes:
-        """28 bytes as they go on the wire."""
         return _REQUEST.pack(
             _REQUEST_MAGIC,
             self.flags,
@@ -141,7 +137,7 @@ class Request:
 
     @property
     def payload_bytes(self) -> int:
-        """Bytes that follow the header; NbdProtocolError beyond what was ever offered."""
+        """The payload's length. Raise NbdProtocolError if it exceeds `PAYLOAD_MAX_BYTES`."""
         if self.command != Command.WRITE:
             return 0
         if self.length_bytes > PAYLOAD_MAX_BYTES:
@@ -153,19 +149,18 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """One simple reply; that to a successful READ is followed by the data."""
+    """A simple reply header. For a successful READ, the data follows."""
 
     cookie: int
     error: int = 0
 
     def pack(self) -> bytes:
-        """16 bytes as they go on the wire."""
         return encode_reply(self.cookie, self.error)
 
 
 @dataclass(frozen=True, slots=True)
 class OptionHeader:
-    """An option of the client, followed by `length_bytes` of data."""
+    """The header of a client's option. `length_bytes` of data follow."""
 
     option: int
     length_bytes: int
@@ -173,7 +168,7 @@ class OptionHeader:
 
 @dataclass(frozen=True, slots=True)
 class OptionReplyHeader:
-    """The server's reply to an option, followed by `length_bytes` of data."""
+    """The header of the server's reply to an option. `length_bytes` of data follow."""
 
     option: int
     reply: int
@@ -182,26 +177,26 @@ class OptionReplyHeader:
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """Size and abilities of an export, as negotiated."""
+    """The size and transmission flags of an export, as sent in the handshake."""
 
     size_bytes: int
     flags: ExportFlag
 
     def pack(self) -> bytes:
-        """10 bytes: the answer to EXPORT_NAME and the body of NBD_INFO_EXPORT."""
+        """Encode the reply to EXPORT_NAME, which is also the body of NBD_INFO_EXPORT."""
         return _EXPORT.pack(self.size_bytes, self.flags)
 
 
 @dataclass(frozen=True, slots=True)
 class BlockSizes:
-    """Limits of a request in bytes: alignment, what works well, and the largest payload."""
+    """The minimum, preferred and maximum request size of an export."""
 
     min_bytes: int
     preferred_bytes: int
     max_bytes: int = PAYLOAD_MAX_BYTES
 
     def pack(self) -> bytes:
-        """14 bytes: the whole NBD_INFO_BLOCK_SIZE."""
+        """Encode a whole NBD_INFO_BLOCK_SIZE, including its type field."""
         return _BLOCK_SIZES.pack(
             Info.BLOCK_SIZE, self.min_bytes, self.preferred_bytes, self.max_bytes
         )
@@ -209,13 +204,12 @@ class BlockSizes:
 
 @dataclass(frozen=True, slots=True)
 class InfoRequest:
-    """The data of INFO and GO."""
+    """The payload of an INFO or GO option."""
 
     name: str
     infos: tuple[int, ...] = ()
 
     def pack(self) -> bytes:
-        """Length of the name, the name, count of informations, these."""
         name = self.name.encode()
         return struct.pack(
             f">I{len(name)}sH{len(self.infos)}H", len(name), name, len(self.infos), *self.infos
@@ -223,7 +217,6 @@ class InfoRequest:
 
 
 def decode_request(data: bytes | memoryview) -> Request:
-    """Decode the 28 bytes of a request header."""
     _need(data, REQUEST_BYTES, "request")
     magic, flags, command, cookie, offset_bytes, length_bytes = _REQUEST.unpack(data)
     _check_magic(magic, _REQUEST_MAGIC, "request")
@@ -231,12 +224,10 @@ def decode_request(data: bytes | memoryview) -> Request:
 
 
 def encode_reply(cookie: int, error: int) -> bytes:
-    """The 16 bytes of a simple reply."""
     return _REPLY.pack(_REPLY_MAGIC, error, cookie)
 
 
 def decode_reply(data: bytes | memoryview) -> Reply:
-    """Decode the 16 bytes of a simple reply."""
     _need(data, REPLY_BYTES, "reply")
     magic, error, cookie = _REPLY.unpack(data)
     _check_magic(magic, _REPLY_MAGIC, "reply")
@@ -244,13 +235,13 @@ def decode_reply(data: bytes | memoryview) -> Reply:
 
 
 def encode_greeting() -> bytes:
-    """The server's first 18 bytes: fixed newstyle, zeroes may be left out."""
+    """Encode the server's first message, which offers fixed newstyle and NO_ZEROES."""
     flags = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     return _GREETING.pack(_GREETING_MAGIC, _OPTION_MAGIC, flags)
 
 
 def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
-    """The flags of a server's greeting; a server that is not fixed newstyle is refused."""
+    """Return the server's handshake flags. Raise NbdProtocolError unless it is fixed newstyle."""
     _need(data, GREETING_BYTES, "greeting")
     magic, style, flags = _GREETING.unpack(data)
     _check_magic(magic, _GREETING_MAGIC, "greeting")
@@ -261,12 +252,11 @@ def decode_greeting(data: bytes | memoryview) -> HandshakeFlag:
 
 
 def encode_client_flags(flags: HandshakeFlag) -> bytes:
-    """The client's 4 bytes in answer to the greeting."""
     return _CLIENT_FLAGS.pack(flags)
 
 
 def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
-    """The client's flags; one the server did not offer ends the connection."""
+    """Return the client's flags. Raise NbdProtocolError for a flag that was not offered."""
     _need(data, CLIENT_FLAGS_BYTES, "client flags")
     (flags,) = _CLIENT_FLAGS.unpack(data)
     known = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
@@ -276,12 +266,10 @@ def decode_client_flags(data: bytes | memoryview) -> HandshakeFlag:
 
 
 def encode_option(option: int, data: bytes = b"") -> bytes:
-    """An option with its data."""
     return _OPTION.pack(_OPTION_MAGIC, option, len(data)) + data
 
 
 def decode_option(data: bytes | memoryview) -> OptionHeader:
-    """Decode the 16 bytes before an option's data."""
     _need(data, OPTION_HEADER_BYTES, "option")
     magic, option, length_bytes = _OPTION.unpack(data)
     _check_magic(magic, _OPTION_MAGIC, "option")
@@ -289,12 +277,10 @@ def decode_option(data: bytes | memoryview) -> OptionHeader:
 
 
 def encode_option_reply(option: int, reply: OptionReply, data: bytes = b"") -> bytes:
-    """A reply to an option with its data."""
     return _OPTION_REPLY.pack(_OPTION_REPLY_MAGIC, option, reply, len(data)) + data
 
 
 def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
-    """Decode the 20 bytes before the data of a reply to an option."""
     _need(data, OPTION_REPLY_HEADER_BYTES, "option reply")
     magic, option, reply, length_bytes = _OPTION_REPLY.unpack(data)
     _check_magic(magic, _OPTION_REPLY_MAGIC, "option reply")
@@ -304,7 +290,7 @@ def decode_option_reply(data: bytes | memoryview) -> OptionReplyHeader:
 
 
 def decode_export(data: bytes | memoryview) -> Export:
-    """Decode size and transmission flags; unknown flags are ignored, as the protocol asks."""
+    """Decode the size and transmission flags. The protocol requires ignoring unknown flags."""
     _need(data, EXPORT_INFO_BYTES, "export")
     size_bytes, flags = _EXPORT.unpack(data)
     known = flags & sum(ExportFlag)
@@ -312,7 +298,7 @@ def decode_export(data: bytes | memoryview) -> Export:
 
 
 def decode_name(data: bytes) -> str:
-    """An export name as sent with EXPORT_NAME: bounded UTF-8."""
+    """Decode an export name. Raise NbdProtocolError if it is too long or is not UTF-8."""
     if len(data) > NAME_MAX_BYTES:
         raise NbdProtocolError(f"an export name of {len(data)} bytes")
     try:
@@ -322,7 +308,6 @@ def decode_name(data: bytes) -> str:
 
 
 def decode_info_request(data: bytes) -> InfoRequest:
-    """Decode the data of INFO and GO."""
     if len(data) < 6:
         raise NbdProtocolError("an information request too short for its fields")
     name_bytes = int.from_bytes(data[:4], "big")
@@ -335,12 +320,11 @@ def decode_info_request(data: bytes) -> InfoRequest:
 
 
 def encode_info(info: Info, body: bytes) -> bytes:
-    """One information: its type, then its body."""
     return int(info).to_bytes(2, "big") + body
 
 
 def encode_server_name(name: str) -> bytes:
-    """One entry of a LIST: length of the name, then the name."""
+    """Encode one entry of the reply to LIST."""
     raw = name.encode()
     return len(raw).to_bytes(4, "big") + raw
 
@@ -362,18 +346,18 @@ _ERRORS: Final = {
 
 
 def error_of(error: OSError) -> int:
-    """The NBD error for an OSError: the protocol knows eight, all else is EIO.
+    """Map an OSError to one of the protocol's eight errors, which use Linux's errno values.
 
-    Their numbers are Linux's own; EDQUOT and EFBIG become ENOSPC as the protocol asks.
+    The default is EIO. EDQUOT and EFBIG become ENOSPC, as the protocol requires.
     """
     return _ERRORS.get(error.errno or errno.EIO, errno.EIO)
 
 
 def check_request(request: Request, *, size_bytes: int, read_only: bool, align_bytes: int) -> int:
-    """0, or the NBD error a request must be answered with before the backend sees it.
+    """Return the NBD error with which to reject a request, or 0 if the request is valid.
 
-    The errors are those the protocol names: EPERM for a change of a read-only export, ENOSPC
-    for a write and EINVAL for a read or trim beyond the end, EINVAL for all that makes no sense.
+    As the protocol specifies, changing a read-only export gives EPERM, a write beyond the end
+    gives ENOSPC, and any other invalid request gives EINVAL.
     """
     command, length_bytes = request.command, request.length_bytes
     allowed = _ALLOWED_FLAGS.get(command)
@@ -392,7 +376,7 @@ def check_request(request: Request, *, size_bytes: int, read_only: bool, align_b
     return 0
 
 
-FUA: Final = int(CommandFlag.FUA)  # IntFlag arithmetic is too slow for every request
+FUA: Final = int(CommandFlag.FUA)  # a plain int, because IntFlag arithmetic is slow
 _ALLOWED_FLAGS: Final[dict[int, int]] = {
     Command.READ: FUA,
     Command.WRITE: FUA,

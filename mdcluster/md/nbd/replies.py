@@ -1,4 +1,4 @@
-"""The replies of one NBD connection. Those that are ready together share a system call."""
+"""The reply queue of one NBD connection, which sends all ready replies in one system call."""
 
 import asyncio
 import socket
@@ -11,7 +11,7 @@ _PARTS_MAX: Final = 1024  # IOV_MAX
 
 
 class ReplyQueue:
-    """on_done gets a reply's cost once it is sent or dropped; on_error, why sending failed."""
+    """Unsent replies. `on_done` receives each reply's `cost` once the reply is sent or dropped."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class ReplyQueue:
         self.empty.set()
 
     def put(self, header: bytes, body: bytes | memoryview, cost: int, *, more: bool) -> None:
-        """more: other replies may become ready in this pass of the event loop."""
+        """Queue a reply. `more` delays sending by one event loop iteration, to batch replies."""
         first = not self._parts
         self._parts += (header, body)
         self._costs.append(cost)
@@ -42,7 +42,7 @@ class ReplyQueue:
                 self._send()
 
     def drop(self) -> None:
-        """Forget what is unsent. The connection must not be used afterwards."""
+        """Discard the unsent replies. The connection must not be used afterwards."""
         self._advance(sum(map(len, self._parts)))
 
     def _send(self) -> None:

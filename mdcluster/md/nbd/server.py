@@ -1,20 +1,17 @@
-"""The NBD server through which a running array of the embedded driver is reachable.
+"""The NBD server, which exports one `BlockBackend` on one Unix socket.
 
-One :class:`NbdServer` serves one export on one unix socket: fixed newstyle, simple replies; read,
-write, flush, trim, write zeroes, disconnect. It knows nothing of md: a :class:`BlockBackend` is
-all it asks for. What clients may rely on:
+Clients can rely on these rules:
 
-- Requests of a connection run concurrently and are answered in whatever order they finish. A write
-  that the array holds, for however long, stops nobody until the connection has as much in flight
-  as :class:`NbdLimits` allows; then no more is read from it (back-pressure).
-- CAN_MULTI_CONN is announced: all connections share one backend in one process and the server
-  caches nothing, so a write that was answered is seen by a read on any connection, and a
-  flush on any of them covers it. The backend's `flush` has to keep that promise.
-- A write that the array has admitted is finished even if its client has gone: cancelled half-way
-  it would leave the members different. Only `stop`, when its time is up, cancels. One that is
-  not admitted yet, or not even read, dies with its client: it would land on newer data.
-- A request that meets a stopping array (ESHUTDOWN) gets no reply, and its connection ends. QEMU
-  repeats unanswered requests after it reconnects, but passes every error on to its user.
+- Requests run concurrently and are answered as they finish. A blocked write delays no other request
+  until the connection reaches its `NbdLimits`. The server then stops reading from the connection.
+- The server announces CAN_MULTI_CONN. It caches nothing and all connections share one backend, so
+  an acknowledged write is visible to reads, and covered by flushes, on every connection. The
+  backend's `flush` must guarantee this too.
+- An admitted write finishes even if its client disconnects, because cancelling it could leave the
+  members different. Only `stop` cancels writes, after its drain time. A write that is not yet
+  admitted is dropped with its client, because it could overwrite newer data.
+- A request to a stopping array (ESHUTDOWN) gets no reply, and its connection is closed. QEMU
+  repeats unanswered requests after it reconnects, but would pass an error on to its guest.
 """
 
 import asyncio
@@ -48,12 +45,12 @@ _NO_PAYLOAD: Final = memoryview(b"")
 
 
 class NbdServerError(NbdError):
-    """The server cannot start; the text names the socket and what to do."""
+    """The server cannot start. The message names the socket and the remedy."""
 
 
 @dataclass(frozen=True, slots=True)
 class NbdLimits:
-    """What the server takes on. Per connection: requests and payload bytes in flight."""
+    """The server's resource limits. The request and payload limits apply per connection."""
 
     connections_max: int = 32
     requests_max: int = 64
@@ -61,7 +58,7 @@ class NbdLimits:
     handshake_ms: int = 10_000
 
     def __post_init__(self) -> None:
-        """Refuse limits under which a valid request could never be served."""
+        """Reject limits under which a valid request could never be served."""
         if self.payload_max_bytes < proto.PAYLOAD_MAX_BYTES:
             raise ValueError(f"payload_max_bytes must be at least {proto.PAYLOAD_MAX_BYTES}")
         if min(self.connections_max, self.requests_max, self.handshake_ms) < 1:
@@ -69,7 +66,7 @@ class NbdLimits:
 
 
 class _Budget:
-    """What a connection has in flight; its one reader waits here for room."""
+    """The requests and payload bytes that a connection has in flight, counted against limits."""
 
     def __init__(self, limits: NbdLimits) -> None:
         self._limits = limits
@@ -98,7 +95,7 @@ class _Budget:
 
 
 class _Connection:
-    """One client, from greeting to close."""
+    """One client connection, from the handshake until it is closed."""
 
     def __init__(
         self, export: NbdExport, limits: NbdLimits, sock: socket.socket, counts: RequestCounts
@@ -116,7 +113,7 @@ class _Connection:
         self.met_shutdown = False
 
     async def run(self) -> None:
-        """Serve until the client leaves or `end` is called, and all it asked for is answered."""
+        """Serve until the client disconnects or `end` is called, then finish pending requests."""
         try:
             if not self._ending:
                 self._reader = asyncio.create_task(self._read())
@@ -128,16 +125,16 @@ class _Connection:
             self._replies.drop()
             self._stream.close()
         if self._reader is not None and not self._reader.cancelled():
-            self._reader.result()  # a bug in here is for the server to report
+            self._reader.result()  # Re-raise an unexpected error, so that the server logs it.
 
     def end(self) -> None:
-        """Take no more requests; what is in flight is still answered."""
+        """Stop reading requests. Requests in flight are still answered."""
         self._ending = True
         if self._reader is not None:
             self._reader.cancel()
 
     def cancel(self) -> None:
-        """Give up what is in flight; its client sees the connection end."""
+        """Cancel the requests in flight, and break the connection."""
         self._stream.shutdown()
         self._replies.drop()
         for task in self._requests.values():
@@ -179,10 +176,10 @@ class _Connection:
                 payload = await self._receive_payload(cost_bytes)
             answer = self._answer(number, request, payload, cost_bytes)
             self._requests[number] = loop.create_task(answer)
-            del payload  # nothing but the request may hold what its budget pays for
+            del payload  # The buffer must be freed when the request returns its budget.
 
     async def _receive_payload(self, length_bytes: int) -> memoryview:
-        """In memory that members are written from: a copy of many at once would take long."""
+        """Receive a payload into an aligned buffer, so that the array need not copy it again."""
         payload = pooled_buffer(length_bytes)
         if ahead := self._stream.take(length_bytes):
             payload[:] = ahead
@@ -204,7 +201,7 @@ class _Connection:
                 self.end()
                 return
             error = proto.error_of(failure)
-            if failure.errno == errno.EIO:  # the others are the client's own doing
+            if failure.errno == errno.EIO:  # Other errors are the client's fault, not the array's.
                 self._counts.note_failure(failure.strerror or "I/O error")
             _LOG.debug("NBD %s: %s answered: %s", self._export.name, request, failure)
         except MdclusterError as failure:
@@ -230,10 +227,9 @@ class _Connection:
 
 
 class NbdServer:
-    """Serves one array on one unix socket (mode 0600).
+    """A server for one array on one Unix socket with mode 0600.
 
-    `align_bytes` (a power of two) is announced as the smallest block; requests that do not
-    keep to it are answered EINVAL.
+    `align_bytes`, a power of two, is the minimum block size. Misaligned requests get EINVAL.
     """
 
     def __init__(
@@ -245,7 +241,7 @@ class NbdServer:
         limits: NbdLimits | None = None,
         align_bytes: int = 1,
     ) -> None:
-        """Nothing is opened before :meth:`start`. ValueError for what could never be served."""
+        """Raise ValueError for an invalid name or alignment. Only `start` opens the socket."""
         if not export or len(export.encode()) > proto.NAME_MAX_BYTES:
             raise ValueError(f"an export name needs 1 to {proto.NAME_MAX_BYTES} bytes")
         if not 1 <= align_bytes <= 65536 or align_bytes & (align_bytes - 1):
@@ -261,11 +257,11 @@ class NbdServer:
 
     @property
     def connections(self) -> int:
-        """Connections being served, those included whose client left with requests in flight."""
+        """The number of connections, including disconnected clients with requests in flight."""
         return len(self._connections)
 
     async def start(self) -> None:
-        """Bind and serve. A dead server's socket is replaced, a live one's refused."""
+        """Bind and serve. Replace a stale socket, but raise NbdServerError if it is in use."""
         if self._listener is not None:
             raise NbdServerError(f"the NBD server on {self.path} is already started")
         _clear_stale(self.path)
@@ -273,7 +269,7 @@ class NbdServer:
         try:
             listener.setblocking(False)
             listener.bind(str(self.path))
-            self.path.chmod(0o600)  # before listen, so that nobody was let in until now
+            self.path.chmod(0o600)  # No client can connect before `listen`, so there is no race.
             status = self.path.lstat()
             listener.listen(self._limits.connections_max)
         except OSError as error:
@@ -284,10 +280,10 @@ class NbdServer:
         _LOG.info("NBD %s: serving on %s", self._export.name, self.path)
 
     async def stop(self, drain_s: float = 5.0) -> None:
-        """Stop listening, answer what is in flight, close all, remove the socket file.
+        """Stop listening, remove the socket file, answer pending requests and close connections.
 
-        Requests still unanswered after `drain_s` seconds (held writes) are cancelled and
-        their clients see the connection end. Calling it again does nothing.
+        Requests that are unanswered after `drain_s`, such as blocked writes, are cancelled without
+        a reply. A second call does nothing.
         """
         listener, self._listener = self._listener, None
         if listener is None:
@@ -314,7 +310,7 @@ class NbdServer:
     def _unlink(self) -> None:
         with suppress(FileNotFoundError):
             status = self.path.lstat()
-            if (status.st_dev, status.st_ino) == self._inode:  # not a successor's
+            if (status.st_dev, status.st_ino) == self._inode:  # Keep a newer server's socket.
                 self.path.unlink()
 
     async def _accept(self, listener: socket.socket) -> None:
@@ -341,7 +337,7 @@ class NbdServer:
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if self._connections.pop(task).met_shutdown and self._accepting is not None:
-            self._accepting.cancel()  # or its client would reconnect in a loop until `stop`
+            self._accepting.cancel()  # Otherwise the client would keep reconnecting until `stop`.
         if not task.cancelled() and (failure := task.exception()) is not None:
             _LOG.error(
                 "NBD %s: internal error in a connection", self._export.name, exc_info=failure
@@ -349,14 +345,14 @@ class NbdServer:
 
 
 def _in_flight_bytes(request: Request) -> int:
-    """Memory a request holds until it is answered, whether it succeeds or not."""
+    """Return the buffer memory that a request occupies until it is answered."""
     if request.command == Command.READ:
         return min(request.length_bytes, proto.PAYLOAD_MAX_BYTES)
     return request.payload_bytes
 
 
 def _clear_stale(path: Path) -> None:
-    """Remove the socket of a server that is dead; NbdServerError if it is not for us to take."""
+    """Remove a dead server's socket. Raise NbdServerError if it is in use or is not a socket."""
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):
             raise NbdServerError(f"{path} exists and is not a socket; remove it or choose another")
@@ -369,14 +365,14 @@ def _clear_stale(path: Path) -> None:
         path.unlink(missing_ok=True)
         return
     except BlockingIOError:
-        pass  # its queue is full: it lives
+        pass  # The listen backlog is full, so a server is running.
     except OSError as error:
         raise NbdServerError(f"cannot check the NBD socket {path}: {error}") from error
     raise NbdServerError(f"another server answers on {path}; stop it first")
 
 
 def _peer_of(sock: socket.socket) -> str:
-    """The process at the other end, for the log."""
+    """Describe the peer process for log messages."""
     try:
         raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     except OSError:

@@ -1,8 +1,7 @@
-"""A stream socket as the NBD server uses it: exact reads, unmixed sends, few copies.
+"""The NBD server's stream socket, with exact-length reads, serialised sends and little copying.
 
-Payloads are received straight into the buffer that is handed on and sent straight from the
-buffer that was handed in. Only what arrives together with a header passes a small buffer, so
-that many small requests cost one system call.
+Large payloads move directly between the socket and the caller's buffer. Only data that arrives with
+a header passes through a read-ahead buffer, so that many small requests cost one system call.
 """
 
 import asyncio
@@ -13,13 +12,13 @@ from typing import Final
 
 from mdcluster.md.buffers import aligned_buffer
 
-_AHEAD_BYTES: Final = 64 << 10  # of a large payload, this much at most is copied once more
+_AHEAD_BYTES: Final = 64 << 10  # the read-ahead size, which bounds the extra copying per payload
 _BURST_BYTES: Final = 1 << 20
-_SEND_BUFFER_BYTES: Final = 2 << 20  # takes a large reply in one call; net.core.wmem_max caps it
+_SEND_BUFFER_BYTES: Final = 2 << 20  # fits a large reply, unless net.core.wmem_max is lower
 
 
 async def accept(listener: socket.socket) -> socket.socket:
-    """As `loop.sock_accept`, which logs a traceback if it is cancelled as a client connects."""
+    """Accept a client. Unlike `loop.sock_accept`, log no traceback if cancelled mid-connect."""
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(listener.fileno(), readable.set)
     try:
@@ -33,15 +32,14 @@ async def accept(listener: socket.socket) -> socket.socket:
 
 
 class StreamSocket:
-    """Owns a connected non-blocking stream socket; one reader, any number of senders."""
+    """A connected, non-blocking stream socket for one reader and any number of senders."""
 
     def __init__(self, sock: socket.socket) -> None:
-        """Take over `sock`; :meth:`close` closes it."""
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
         self._sock = sock
         self._loop = asyncio.get_running_loop()
-        self._ahead = aligned_buffer(_AHEAD_BYTES)  # takes memory only as it is used
+        self._ahead = aligned_buffer(_AHEAD_BYTES)  # Pages are allocated only on first use.
         self._ahead_lo = self._ahead_hi = 0
         self._burst_bytes = 0
         self._sending = asyncio.Lock()
@@ -49,10 +47,10 @@ class StreamSocket:
         self._watching = self._woke = False
         self._readable: asyncio.Future[None] | None = None
         self._hangup = select.poll()
-        self._hangup.register(sock, 0)  # POLLHUP and POLLERR come unasked
+        self._hangup.register(sock, 0)  # poll() always reports POLLHUP and POLLERR.
 
     def take(self, length_bytes: int) -> memoryview | None:
-        """The next bytes if they have been read ahead; valid until the next receive."""
+        """Return the next bytes if they are buffered, or None. A receive invalidates the view."""
         lo = self._ahead_lo
         if lo + length_bytes > self._ahead_hi:
             return None
@@ -60,13 +58,13 @@ class StreamSocket:
         return self._ahead[lo:hi]
 
     async def receive(self, length_bytes: int) -> bytes:
-        """Exactly `length_bytes` (small: headers); IncompleteReadError at the end of the stream."""
+        """Receive exactly `length_bytes`. This copies, so use `receive_into` for payloads."""
         data = bytearray(length_bytes)
         await self.receive_into(memoryview(data))
         return bytes(data)
 
     async def receive_into(self, target: memoryview) -> None:
-        """Fill `target`; IncompleteReadError at the end of the stream, OSError if it broke."""
+        """Fill `target`. Raise IncompleteReadError at end of stream, or OSError on failure."""
         filled = 0
         while filled < len(target):
             if self._ahead_lo == self._ahead_hi:
@@ -83,7 +81,7 @@ class StreamSocket:
 
     async def _fill(self, free: memoryview, have: memoryview, wanted_bytes: int) -> int:
         while True:
-            # A receive that never has to wait never yields either: let others run.
+            # Yield after each burst, or a client that always has data would starve other tasks.
             if self._drained or self._burst_bytes >= _BURST_BYTES:
                 self._burst_bytes = 0
                 await self._until_readable()
@@ -99,7 +97,7 @@ class StreamSocket:
         return count
 
     def _until_readable(self) -> "asyncio.Future[None]":
-        """Unlike `loop.sock_recv_into`, this keeps the socket registered between requests."""
+        """Wait for input. Unlike `loop.sock_recv_into`, keep the socket registered afterwards."""
         if not self._watching:
             self._watching = True
             self._loop.add_reader(self._sock.fileno(), self._on_readable)
@@ -108,9 +106,9 @@ class StreamSocket:
 
     def _on_readable(self) -> None:
         if self._readable is None or self._readable.done():
-            self._unwatch()  # back-pressure
+            self._unwatch()  # No reader is waiting, so stop polling until one does.
         elif self._woke:
-            self._woke = False  # polled before the reader ran; repeated if there is more
+            self._woke = False  # This event predates the last read. It recurs if data remains.
         else:
             self._woke = True
             self._readable.set_result(None)
@@ -121,10 +119,10 @@ class StreamSocket:
             self._loop.remove_reader(self._sock.fileno())
 
     async def send(self, head: bytes, body: bytes | bytearray | memoryview = b"") -> None:
-        """Send `head` and `body` with nothing of another sender in between.
+        """Send `head` and `body` without interleaving other senders' data.
 
-        Raises OSError if the connection is broken. Cancelled in the middle it breaks the
-        connection: half a message cannot be taken back.
+        Raise OSError if the connection is broken. Cancellation shuts the connection down, because
+        part of the message may already have been sent.
         """
         async with self._sending:
             try:
@@ -144,15 +142,15 @@ class StreamSocket:
             await self._loop.sock_sendall(self._sock, memoryview(body)[sent - len(head) :])
 
     def has_peer(self) -> bool:
-        """Whether the other end is open, whatever it has sent that nobody has read yet."""
+        """Whether the peer's end is still open, regardless of any unread data."""
         return not self._hangup.poll(0)
 
     def shutdown(self) -> None:
-        """Break the connection at once: reader and senders end, the peer sees the end."""
-        with suppress(OSError):  # already closed by the peer: what was wanted
+        """Shut down both directions at once, which ends all pending receives and sends."""
+        with suppress(OSError):  # The peer may already have closed the connection.
             self._sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Give the socket back; only when nobody reads or sends any more."""
+        """Close the socket. No receive or send may be in progress."""
         self._unwatch()
         self._sock.close()
