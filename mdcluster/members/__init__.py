@@ -1,4 +1,4 @@
-"""Between the core's effects and the shared disks: find members, prove them, write metadata."""
+"""Access to the shared disks: finding members, verifying their identity and writing metadata."""
 
 from mdcluster.members.errors import (
     MembersError,

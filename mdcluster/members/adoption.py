@@ -1,9 +1,9 @@
-"""Plain members of stock mdadm, read to be taken in: what array they are, or why they cannot be.
+"""Reading and validating the members of a plain mdadm array for `--adopt`.
 
-The node that is asked and the writer read the members for themselves and come to the same
-change, or it is refused: what was written to them in between shows. mdadm's rules count
-(Assemble.c): the highest events are the newest, one apart is as good as equal, roles are what
-the newest says. docs/internals/FORMAT.md tells what is kept of a plain array and what is not.
+The requesting node and the writer each read the members. The adoption is refused unless both derive
+the same change, which catches writes in between. As in mdadm's Assemble.c, the superblock with the
+highest event count defines the roles, and members that are one event behind count as current.
+docs/internals/FORMAT.md lists the properties that an adoption keeps.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -40,14 +40,14 @@ from mdcluster.metadata.superblock import (
 )
 
 _SECONDS_MASK = (1 << 40) - 1
-"""ctime and utime: the rest are microseconds."""
+"""The bits of ctime and utime that hold seconds. The higher bits hold microseconds."""
 
 _SAME = ("set_uuid", "ctime", "level", "layout", "size_sectors", "chunksize_sectors", "raid_disks")
 
 
 @dataclass(frozen=True, slots=True)
 class Plain:
-    """One member of a plain array as it was read. header: left by a cluster (only if forced)."""
+    """The metadata of a disk to adopt. Only a former cluster member has a `header`."""
 
     path: str
     identity: Identity
@@ -55,14 +55,14 @@ class Plain:
     superblock: Superblock
     beside: Beside
     header: Header | None
-    has_node_bits: bool = False  # md-cluster left dirty bits, and they can be imported
-    unreadable: Ranges = ()  # by the cluster's last commit on it: it may have poison there
+    has_node_bits: bool = False  # whether md-cluster left dirty bits that can be imported
+    unreadable: Ranges = ()  # ranges that may hold poison, from the former cluster's last commit
 
 
 def read_plain(path: str, force: bool) -> Plain:
-    """Read one member. force: take one that carries the guard bit of a cluster that is no more.
+    """Read a disk to adopt. `force` also accepts a member of a lost cluster, with its guard bit.
 
-    Raises MembersError, MetadataError. Blocking.
+    This call blocks, and raises MembersError or MetadataError.
     """
     identity = identity_of(path)
     try:
@@ -88,7 +88,7 @@ def read_plain(path: str, force: bool) -> Plain:
         beside, extents = read_beside(device, superblock), None
         if is_clustered(superblock):
             extents = dirty_extents(device, superblock)
-            # md-cluster leaves the offset at 0 even after a clean stop.
+            # md-cluster leaves the resync offset at 0 even after a clean stop.
             interrupted = superblock.resync_offset_sectors not in (0, MAX_SECTOR)
             beside = replace(beside, dirty=extents is None or interrupted)
     header = found.header if superblock.guarded else None
@@ -100,9 +100,9 @@ def read_plain(path: str, force: bool) -> Plain:
 
 
 def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
-    """The change that takes these members in; MembersError, MetadataError if it cannot be.
+    """Return the change that adopts these members, or raise MembersError or MetadataError.
 
-    name: instead of the one in the superblocks. Members are in the order of their numbers.
+    `name` overrides the name in the superblocks. The members are sorted by device number.
     """
     if not plains:
         raise MembersError("no devices given to adopt")
@@ -123,9 +123,9 @@ def adoption(plains: Sequence[Plain], name: str | None) -> AdoptArray:
 
 
 def newer_unnamed(change: AdoptArray, looks: Iterable[Look]) -> str:
-    """Which member that was not named went on when those that were had failed ('' for none).
+    """Return an error if a disk that the user did not name has newer data of the array, or ''.
 
-    Of a cluster that is no more: without it, the others have all members named (`_missing`).
+    Only a lost cluster's array needs this. For a plain array, `_missing` requires all members.
     """
     named = {member.device for member in change.state.members}
     for seen in looks:
@@ -142,7 +142,7 @@ def newer_unnamed(change: AdoptArray, looks: Iterable[Look]) -> str:
 
 
 def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
-    """What stands against taking each of these for a member of the same array, as it is now."""
+    """Yield the reasons why these disks are not all current, usable members of one array."""
     known: dict[Identity | UUID, str] = {}
     numbers: dict[int, str] = {}
     of = newest.superblock
@@ -173,7 +173,7 @@ def _disagreements(members: Sequence[Plain], newest: Plain) -> Iterator[str]:
         if role == ROLE_FAULTY or has_failed(of, sb):
             yield f"{path} has failed in this array: leave it out, and --add it afterwards"
         elif role <= ROLE_MAX < sb.role:
-            # One event behind: md had given it the role, but not yet told it that it recovers.
+            # The disk is one event behind: md assigned the role but has not updated this disk yet.
             yield (
                 f"{path} is a spare that had just begun to recover in role {role}: let it finish "
                 "under mdadm first"
@@ -196,9 +196,9 @@ def _misplaced(one: Plain) -> Iterator[str]:
 
 
 def _role(sb: Superblock, newest: Superblock) -> int:
-    """What the newest superblock says of this member (mdadm: by its number).
+    """Return the member's role in the newest superblock, looked up by device number as in mdadm.
 
-    One that was recovering in a cluster that is no more has not all of the data: a spare.
+    A member that was still recovering in a lost cluster lacks data, so it counts as a spare.
     """
     if sb.feature_map & (FEATURE_RECOVERY | FEATURE_REPLACEMENT):
         return ROLE_SPARE
@@ -207,7 +207,7 @@ def _role(sb: Superblock, newest: Superblock) -> int:
 
 
 def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
-    """Shapes that are not supported, roles held twice, active members that were not named."""
+    """Yield errors for an unsupported layout, duplicate roles and omitted active members."""
     if newest.level not in (1, 10):
         yield f"{members[0].path}: level {newest.level} is not supported: raid1 and raid10 only"
         return
@@ -224,7 +224,7 @@ def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
         here[role] = one.path
     active = {r for r in newest.dev_roles if r < newest.raid_disks}
     lacking = sorted(active - set(here))
-    # Nobody can start a cluster's array without them, to have them fail: what is left is taken.
+    # A lost cluster's array may lack members, since it cannot be started to fail them first.
     if lacking and not newest.guarded:
         yield (
             f"{len(lacking)} active members were not given (role {', '.join(map(str, lacking))}); "
@@ -236,7 +236,7 @@ def _missing(members: Sequence[Plain], newest: Superblock) -> Iterator[str]:
 
 
 def _shape(sb: Superblock) -> tuple[int, int, int]:
-    """Level, layout, chunk: md keeps a chunk size in raid1 superblocks that means nothing."""
+    """Return (level, layout, chunk size), ignoring the unused values in a raid1 superblock."""
     return (sb.level, sb.layout, sb.chunksize_sectors) if sb.level == 10 else (sb.level, 0, 0)
 
 
@@ -294,9 +294,9 @@ def _member(sb: Superblock, newest: Superblock) -> Member:
 
 
 def _area(members: Sequence[Plain], covered_sectors: int) -> tuple[AreaLayout, int]:
-    """The area and the chunk of its bitmaps, as they fit the member with the least room.
+    """Return a cluster area layout and bitmap chunk size that fit before every member's data.
 
-    One that a cluster has left its area on keeps that area's shape, if the bits find room in it.
+    The layout that a former cluster left on the member is kept if the bitmap fits into its slots.
     """
     least = min(members, key=lambda one: one.superblock.data_offset_sectors)
     left = least.header
@@ -309,10 +309,10 @@ def _area(members: Sequence[Plain], covered_sectors: int) -> tuple[AreaLayout, i
 
 
 def _resync_sectors(members: Sequence[Plain], state: ArrayState) -> int | None:
-    """Where copies may differ from on: mdadm's position, or all if a bitmap has bits set.
+    """Return the position from which the array needs a resync, or None if it needs none.
 
-    A member taken over from a cluster may have bits in its slots that nobody has merged: all.
-    Spares tell nothing: md never writes to the bitmap that mdadm has given them, full of bits.
+    This is mdadm's checkpoint, or 0 after a dirty bitmap or a lost cluster, whose slots may hold
+    unmerged bits. Spares are ignored, because mdadm fills their bitmaps and md never clears them.
     """
     held = [one for one, m in zip(members, state.members, strict=True) if m.role >= 0]
     if any(one.beside.dirty or one.superblock.guarded for one in held):
@@ -322,7 +322,7 @@ def _resync_sectors(members: Sequence[Plain], state: ArrayState) -> int | None:
     position = min(one.superblock.resync_offset_sectors for one in held)
     if position == MAX_SECTOR:
         return None
-    if state.level == 10:  # md counts it in sectors of the array
+    if state.level == 10:  # md counts a raid10's resync offset in array sectors.
         row = state.raid_disks * state.chunk_sectors
         position = position * copies_of(state.layout) // row * state.chunk_sectors
     return min(position, state.size_sectors)

@@ -1,19 +1,18 @@
-"""One commit onto one member: cluster area if need be, own ring record, superblock. Blocking.
+"""Writing one commit to one member's cluster area and superblock, with blocking I/O.
 
-Order, and who lets it through:
+Every write of these steps passes the write gate. They run in this order:
 
-1. proof: the superblock, the area's header or the nonce says that this is the device;
-2. through the gate: a new area, all zero (only where none of this array and device stands, so
-   that no bitmap slot in use is ever cleared), or a new node table in the header. A disk that is
-   being claimed also loses the signatures of other software (wiping.py);
-3. through the gate, as the member may be a snapshot by now: the record in this node's own ring.
-   Before the superblock, so that whoever reads the superblock finds the commit behind it;
-4. through the gate: the superblock, never an older one over a newer one;
-5. through the gate: old leave records go, and the nonce. It proves a device only until the
-   superblock does.
+1. Verify by the superblock, the area's header or the nonce that this is the right device.
+2. Update the header's node table, or create a zeroed area if this member has none yet. An existing
+   area is never zeroed, since its bitmap slots may be in use. A newly claimed disk also loses the
+   signatures of other software (`wiping.py`).
+3. Write the commit to this node's ring. Only this node writes there, but the gate still applies,
+   because the member may have become a snapshot. A superblock thus always has its commit in a ring.
+4. Write the superblock, unless the existing superblock is newer.
+5. On a claimed disk, erase old leave records and the nonce, which the superblock now supersedes.
 
-Each member's header says which ring is whose on that member. Nodes keep their ring as long as
-they are voters, unless there are fewer rings than voters (on adopted members): the writer has one.
+Each member's header assigns its rings to nodes. A node keeps its ring while it is a voter. If an
+adopted member has fewer rings than there are voters, the writer always gets a ring.
 """
 
 from collections.abc import Callable, Iterable
@@ -66,9 +65,9 @@ _LANE: rings.Lane = "array"
 
 @dataclass(frozen=True, slots=True)
 class Writing:
-    """What is written, by whom, for whom, when (seconds since the epoch).
+    """A commit to write to the members, with the writing node and the Unix time.
 
-    projected: every member with data that count shows a commit at least this new.
+    `projected` is the newest commit version known to be on every member with current data.
     """
 
     entry: Entry
@@ -81,21 +80,19 @@ class Writing:
 
 @dataclass(frozen=True, slots=True)
 class Memo:
-    """What this node knows of a member's area. Good for one term: another node may write the
-    header as writer of another one. ring_next: index of the own ring's next record. said: by the
-    last one, but for its stamp. spare: index of the one before, if that said the same."""
+    """Cached state of a member's cluster area, valid for one term, as later writers change it."""
 
     term: int
     identity: Identity
     header: Header
-    ring_next: int
-    nonce: bool = False  # one stands there and has done its work
-    said: tuple[object, ...] = ()
-    spare: int | None = None
+    ring_next: int  # the index of the next record in this node's ring
+    nonce: bool = False  # whether the member still has a nonce to erase
+    said: tuple[object, ...] = ()  # the contents of the last record, without its commit version
+    spare: int | None = None  # the index of the record before it, if its contents are the same
 
 
 def check_writing(writing: Writing) -> None:
-    """MembersError for what would stand against every member alike: that is no member's fault."""
+    """Raise MembersError for problems that affect all members, so that no member is failed."""
     uuid_of(writing.cluster.uuid, "cluster")
     if writing.cluster.voter(writing.me) is None:
         raise MembersError(f"node {writing.me} is not a voter, so it has no commit ring")
@@ -119,11 +116,11 @@ def write_member(
     *,
     held: bool = False,
 ) -> Memo:
-    """Write the commit onto this member; durable on return.
+    """Durably write the commit to this member, and return the updated cache.
 
-    held: the caller keeps the device from stock md. A plain member is kept from it until its
-    superblock is ours: each close on the way would have udev start it.
-    Raises MembersError, MetadataError, or what `check` raises (the gate is shut).
+    `held` means that the caller has the device's exclusive lock. Otherwise a plain member is locked
+    here until it has the new superblock, because every close would make udev assemble it.
+    Raise MembersError or MetadataError. `check` raises if the write gate is closed.
     """
     assert not writing.state.released, "a released member is written by release_member"
     identity = identity_of(path)
@@ -172,10 +169,10 @@ def _write(
 
 
 def release_member(path: str, member: Member, writing: Writing, check: Check) -> None:
-    """Give this member back: a plain superblock, then the area's header goes; durable on return.
+    """Durably convert a member to plain md: write a plain superblock, then erase the headers.
 
-    A plain one is not ours any more and may be in use: only a header that we left is taken away.
-    Raises as write_member.
+    A member that is already plain may be in use by mdadm, so only leftover headers are erased.
+    The exceptions are those of `write_member`.
     """
     state = writing.state
     array, device = uuid_of(state.uuid, "array"), uuid_of(member.device, "device")
@@ -201,7 +198,7 @@ def _settle(
     standing: Standing,
     gated: DeviceWriter,
 ) -> Memo:
-    """First writing in this term, of a proved device: its area, and the end of the own ring."""
+    """Before the term's first write, create or update the area and find the end of our ring."""
     state, term = writing.state, writing.entry.stamp.term
     cluster = uuid_of(writing.cluster.uuid, "cluster")
     header = standing.header
@@ -211,7 +208,7 @@ def _settle(
         header = None
     if header is not None:
         refuse_fork(path, standing.superblock, writing.entry)
-    # The half that --resolve-fork has just claimed is older than the half that it replaces.
+    # Skip the check for a half that --resolve-fork has just claimed, which is the older half.
     if state.active or not (standing.has_nonce and member.state is MemberState.IN_SYNC):
         _refuse_old_copy(path, member, standing.superblock, writing)
     if header is not None and header.area != area_layout(state):
@@ -220,7 +217,7 @@ def _settle(
         header = _fresh_header(member, writing)
         guarded = standing.superblock is not None and standing.superblock.guarded
         if standing.header is None and guarded:
-            # Both header copies are damaged: the slots behind them may be in use.
+            # Both header copies are damaged. Do not zero the area, whose slots may be in use.
             gated.write(_place(header), cluster_area.encode_header(header))
         else:
             for offset, data in cluster_area.blank_area(header):
@@ -241,9 +238,9 @@ def _settle(
 
 
 def _prove(path: str, member: Member, writing: Writing) -> Standing:
-    """The guard bit goes only with a release: what is plain again is somebody else's.
+    """Verify the device, and raise WrongDeviceError if it is a plain md member.
 
-    Unless our nonce stands there, and nobody has written to it since: then it is being adopted.
+    A plain member has been released, unless an intact nonce shows that it is being adopted.
     """
     array, device = uuid_of(writing.state.uuid, "array"), uuid_of(member.device, "device")
     standing = prove(path, array, device)
@@ -268,10 +265,10 @@ def _refuse_older(path: str, superblock: Superblock | None, writing: Writing) ->
 def _refuse_old_copy(
     path: str, member: Member, superblock: Superblock | None, writing: Writing
 ) -> None:
-    """A late writer may have put an older superblock over a newer one, but no ring of others."""
+    """Raise OldCopyError if both the superblock and the rings are older than expected."""
     least = least_stamp(writing.state, member, writing.projected)
     newest = Stamp.of_events(superblock.events) if superblock is not None else ZERO
-    if newest < least:
+    if newest < least:  # A former writer's late write can revert the superblock, but not the rings.
         newest = max(newest, Stamp(*read_member(path).newest_at))
     if newest < least:
         raise OldCopyError(
@@ -296,7 +293,7 @@ def _fresh_header(member: Member, writing: Writing) -> Header:
 
 
 def _kept_header(header: Header, writing: Writing, gated: DeviceWriter) -> Header:
-    """The header, written anew if the nodes, their slots, the size or the chunk have changed."""
+    """Return the current header, rewriting it if the nodes, slots, size or chunk have changed."""
     current = replace(
         header,
         nodes=node_table(header.nodes, writing),
@@ -315,8 +312,7 @@ def _place(header: Header) -> int:
 
 
 def node_table(before: tuple[NodeEntry, ...], writing: Writing) -> tuple[NodeEntry, ...]:
-    """The voters that are bound to a node, each with its ring, and the slot of the life that runs
-    the array there."""
+    """Build the header's node table, with each known voter's ring and current bitmap slot."""
     nodes = {uuid_of(v.node, "node"): v for v in writing.cluster.voters if v.node}
     rings_of = _share_rings(before, nodes, writing)
     slots = {uuid_of(s.life.node, "node"): s for s in writing.state.slots if not s.dirty}
@@ -338,8 +334,11 @@ def node_table(before: tuple[NodeEntry, ...], writing: Writing) -> tuple[NodeEnt
 def _share_rings(
     before: tuple[NodeEntry, ...], nodes: Iterable[UUID], writing: Writing
 ) -> dict[UUID, int]:
-    """Kept, or the lowest free one. Where they do not suffice the writer takes the last there is:
-    without its records an older superblock, put back by a late writer, would be the newest."""
+    """Assign each node its previous ring or the lowest free index.
+
+    If rings run out, the writer takes the last ring. Without its records, a superblock that a
+    former writer wrote late would look like the member's newest commit.
+    """
     known = {n.node_uuid: n.voter_index for n in before if n.voter_index is not None}
     shared = {node: known[node] for node in nodes if node in known}
     free = (i for i in range(layout.MAX_NODES) if i not in set(shared.values()))
@@ -352,7 +351,7 @@ def _share_rings(
 
 
 def _boot_uuid(boot_id: str) -> UUID:
-    """For people only: a life whose boot id is no UUID is shown without one."""
+    """Parse a boot ID for display in the node table. Return the nil UUID if it is not a UUID."""
     try:
         return UUID(boot_id)
     except ValueError:
@@ -360,7 +359,7 @@ def _boot_uuid(boot_id: str) -> UUID:
 
 
 def _ring_of(header: Header, node: UUID) -> int | None:
-    """The node's ring; None for a voter that has none: see _share_rings."""
+    """Return the node's ring, or None if `_share_rings` left the node without one."""
     for entry in header.nodes:
         if entry.node_uuid == node and entry.voter_index is not None:
             return entry.voter_index if entry.voter_index < header.area.ring_count else None
@@ -368,8 +367,11 @@ def _ring_of(header: Header, node: UUID) -> int | None:
 
 
 def _write_ring(gated: DeviceWriter, memo: Memo, writing: Writing) -> Memo:
-    """A new stamp alone goes over the older of two records that say the same: what was changed
-    before can still be read, and the newest record is whole at any moment."""
+    """Append the commit to this node's ring.
+
+    A commit that changes only the version overwrites the older of two equal records. That keeps
+    earlier changes readable, and never tears the newest record.
+    """
     header = memo.header
     node = uuid_of(writing.me, "node")
     voter = _ring_of(header, node)
@@ -396,11 +398,11 @@ def _write_ring(gated: DeviceWriter, memo: Memo, writing: Writing) -> Memo:
 
 
 def own_block() -> None:
-    """A block that only this node writes: it needs no gate."""
+    """A write gate check that always passes, for blocks that only this node writes."""
 
 
 def payload_of(entry: Entry) -> bytes:
-    """The entry as it travels, with as many of its latest outcomes as fit a record."""
+    """Encode the entry, dropping its oldest `recent` outcomes until it fits into a ring record."""
     payload = ENTRY_CODEC.encode(entry)
     while len(payload) > rings.PAYLOAD_BYTES_MAX and entry.recent:
         entry = replace(entry, recent=entry.recent[len(entry.recent) // 2 + 1 :])
@@ -409,10 +411,10 @@ def payload_of(entry: Entry) -> bytes:
 
 
 def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
-    """Can this node write and read the member? '' or why not. Blocking.
+    """Test that this node can write and read the member. Return the error, or ''.
 
-    What it writes are the very bytes that stand in a block of its own ring; a node that has no
-    ring there (it was no voter at the last commit) only reads.
+    The test rewrites a block of this node's ring with its current contents. A node without a ring
+    on the member only reads.
     """
     try:
         standing = prove(path, array, device)

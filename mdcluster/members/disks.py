@@ -1,4 +1,4 @@
-"""The disks of this host: which there are, and what they are called here and elsewhere."""
+"""Enumeration of this host's disks, and their local and host-independent names."""
 
 import os
 from collections.abc import Iterator
@@ -12,18 +12,18 @@ PROC: Final = Path("/proc")
 SYS: Final = Path("/sys")
 UDEV: Final = Path("/run/udev/data")
 _NO_MEMBERS: Final = ("md", "ram", "zram", "sr", "fd")
-"""What opening may disturb, or wake up in vain: an array that is open cannot be stopped."""
+"""Device name prefixes that scans skip. An md array cannot stop while a scan has it open."""
 _OURS: Final = "external:mdcluster"
 _ONE_PATH: Final = "E:DM_MULTIPATH_DEVICE_PATH=1"
-"""What udev notes of a disk that multipathd will take (60-multipath.rules), a second before it."""
+"""udev's mark on a multipath path (60-multipath.rules), set a second before multipathd takes it."""
 _OF_THE_DISK: Final = ("wwn-", "nvme-eui.", "nvme-uuid.", "dm-uuid-mpath-", "scsi-3")
-"""Made of world wide names alone. Other links there tell of a host, or of a slot in a machine."""
+"""Prefixes of the by-id links that are world wide names. Other links depend on the host or slot."""
 
 
 def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]:
-    """Every disk and partition that the kernel lists: mdadm.conf(5), `DEVICE partitions`.
+    """Yield every disk and partition in /proc/partitions, like `DEVICE partitions` in mdadm.conf.
 
-    Volumes on cluster arrays are left out: a read of one could wait for the daemon itself.
+    Volumes on cluster arrays are skipped, because reading them could wait for this daemon.
     """
     try:
         lines = (proc / "partitions").read_text().splitlines()
@@ -43,7 +43,7 @@ def listed(proc: Path = PROC, dev: Path = DEV, sys: Path = SYS) -> Iterator[str]
 
 
 def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
-    """The names of the cluster arrays, and of all block devices whose data lies on them."""
+    """Return the names of the cluster arrays, and of all block devices stacked on them."""
     found: set[str] = set()
     new = [x for x in sys.glob("block/md*") if attribute(x, "md/metadata_version") == _OURS]
     loops = _below_loops(proc, sys) if new else {}
@@ -54,7 +54,7 @@ def _on_our_arrays(proc: Path, sys: Path) -> set[str]:
 
 
 def _below_loops(proc: Path, sys: Path) -> dict[Path, str]:
-    """The block device that holds each loop device's file. A stat of the file could hang."""
+    """Map each loop device to the block device under its file, without a stat, which could hang."""
     sources = {}
     for line in attribute(proc, "self/mounts").splitlines():
         source, place = (word.replace("\\040", " ") for word in line.split(" ")[:2])
@@ -70,9 +70,11 @@ def _below_loops(proc: Path, sys: Path) -> dict[Path, str]:
 
 
 def is_covered(number: int, sys: Path = SYS, udev: Path = UDEV) -> bool:
-    """Whether the device mapper has taken this block device (for multipath, LVM, encryption), or is
-    about to: what it makes of that is the one to use, and may show the same. An error gate is the
-    exception: its member is the one to use."""
+    """Whether a scan must skip this block device because another device shows the same data.
+
+    That applies if device mapper (multipath, LVM, encryption) uses the device or is about to. An
+    error gate is the exception: scans skip the gate and use the member below it.
+    """
     name = f"{os.major(number)}:{os.minor(number)}"
     device = sys / "dev/block" / name
     if is_gate(device):
@@ -87,27 +89,26 @@ def is_covered(number: int, sys: Path = SYS, udev: Path = UDEV) -> bool:
 
 
 def multipath_wwids(sys: Path = SYS) -> frozenset[str]:
-    """The WWIDs of this host's multipath maps, including maps without any path."""
+    """Return the WWIDs of this host's multipath maps, including maps without any path."""
     uuids = (attribute(device, "dm/uuid") for device in sys.glob("block/dm-*"))
     return frozenset(one.removeprefix("mpath-") for one in uuids if one.startswith("mpath-"))
 
 
 def is_path_of(wwids: frozenset[str], number: int, sys: Path = SYS) -> bool:
-    """Whether it leads to the disk of one of these maps, even before udev has seen it."""
+    """Whether the device is a path of one of these multipath maps, even if udev has not seen it."""
     if not wwids:
         return False
     device = (sys / f"dev/block/{os.major(number)}:{os.minor(number)}").resolve()
     disk = device.parent if attribute(device, "partition") else device
-    # multipath writes the type of a SCSI designator as its number; NVMe names stay as they are.
+    # multipath spells the SCSI designator type as a digit, but leaves NVMe names unchanged.
     scsi = attribute(disk, "device/wwid").replace("naa.", "3", 1).replace("eui.", "2", 1)
     return (scsi or attribute(disk, "wwid")) in wwids
 
 
 def name_everywhere(path: str, dev: Path = DEV) -> str:
-    """What leads to this disk on every host that has it; the path itself if no such name is known.
+    """Return a name for the disk that is valid on every host, or `path` if there is none.
 
-    `/dev/sdb` is another disk on another host. What udev makes of what a disk says of itself is not
-    (60-persistent-storage.rules of systemd).
+    /dev/sdb differs between hosts, but udev's by-id links (60-persistent-storage.rules) do not.
     """
     device, by_id = os.path.realpath(path), dev / "disk/by-id"
     try:

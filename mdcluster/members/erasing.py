@@ -1,6 +1,6 @@
-"""Taking everything that makes a device a member off it, for good. Blocking.
+"""Erasure of a disk's md and cluster metadata, with blocking I/O.
 
-The superblock goes last: until then it is known what the device was, and it can be erased again.
+The superblock is erased last, so that an interrupted erasure can identify the disk and be repeated.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,11 +15,11 @@ from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 
 
 def erase(seen: Look, check: Callable[[], None]) -> None:
-    """Erase a device that still shows what was seen; durable on return.
+    """Durably erase a disk's metadata, provided that the disk still matches the scan `seen`.
 
-    As mdadm does (Kill.c, called until nothing is found): superblocks of all versions go, what
-    they describe stays. MembersError if it is in use on this host, or shows something else by
-    now; MetadataError; or what `check` raises.
+    Like mdadm (Kill.c), erase the superblocks of all versions and leave the data. Raise
+    MembersError if the disk is in use on this host or has changed, and MetadataError for an I/O
+    error. Exceptions from `check` propagate.
     """
     path, held = seen.path, hold(seen.path)
     try:
@@ -35,11 +35,11 @@ def erase(seen: Look, check: Callable[[], None]) -> None:
 
 
 def _blocks(seen: Look) -> Iterator[tuple[int, int]]:
-    """Byte offset and length of each that goes, in this order."""
+    """Yield (offset, length) in bytes of each block to erase, in the order of erasure."""
     if seen.nonce is not None:
         yield NONCE_OFFSET_BYTES, BLOCK
     if seen.superblock is None and seen.header is None:
-        return  # only claimed, and given up: what else is there is not ours
+        return  # The disk has only an abandoned nonce, so its other contents are not ours.
     for copy in range(HEADER_COPIES):
         yield AREA_OFFSET_BYTES + copy * HEADER_BYTES, HEADER_BYTES
     with DeviceReader(seen.path) as device:

@@ -1,27 +1,27 @@
-"""What can go wrong between an effect of the core and a member."""
+"""Errors in accessing a member's metadata."""
 
 from mdcluster.errors import MdclusterError
 
 
 class MembersError(MdclusterError):
-    """A member cannot be found, proved, read or written; says which, why and what to do."""
+    """A member cannot be found, verified, read or written. The message gives cause and remedy."""
 
 
 class WrongDeviceError(MembersError):
-    """What stands at a path is not the device that is meant; nothing was written."""
+    """The path leads to a different device than expected, so nothing was written."""
 
 
 class AdoptedError(MembersError):
-    """Another cluster owns the member now; nothing was written."""
+    """Another cluster has adopted the member, so nothing was written."""
 
 
 class NewerFoundError(MembersError):
-    """A member shows a newer commit of this cluster than the one to be written: stop writing."""
+    """A member holds a newer commit than the commit being written, so writing must stop."""
 
 
 class OldCopyError(MembersError):
-    """A member shows no commit as new as one that was written to it: it was put back in time."""
+    """A member lacks a commit that was written to it, so the disk was restored from an old copy."""
 
 
 class OverwrittenError(MembersError):
-    """Someone else has written to the member (evidence.py); nothing was written."""
+    """Another program has overwritten the member (see `evidence.py`), so nothing was written."""

@@ -1,8 +1,8 @@
-"""Evidence that someone else has written to a member. Blocking, and safe in any thread.
+"""Detection of writes to a member from outside the cluster. Calls block, and are thread-safe.
 
-Only the cluster writes a member's superblock and header, so one that is missing, foreign or old
-shows a foreign write, which may have hit the data too. A block that is torn or cannot be read
-shows nothing: a power cut leaves those.
+Only the cluster writes a member's superblock and header. If either is missing, foreign or outdated,
+another program has written to the disk and may have damaged the data too. A torn or unreadable
+block is not evidence, because a power cut can cause it.
 """
 
 from typing import NamedTuple
@@ -20,12 +20,12 @@ _MAGIC_BYTES = MAGIC.to_bytes(4, "little")
 
 
 class Expected(NamedTuple):
-    """identity: of the disk that md has open. Another disk under its path shows nothing."""
+    """The IDs and the oldest commit version that an intact member may show."""
 
     array: str
     device: str
     least: Stamp
-    identity: Identity | None
+    identity: Identity | None  # the disk that md has open; another disk at its path is ignored
 
 
 def expected_of(
@@ -35,7 +35,7 @@ def expected_of(
 
 
 def read_front(path: str) -> tuple[bytes, list[bytes]]:
-    """The superblock and the copies of the header. Raises MetadataError."""
+    """Return the raw superblock and header copies, or raise MetadataError."""
     with DeviceReader(path) as reader:
         return reader.read(SUPER_OFFSET_BYTES, SUPER_BYTES), header_copies(reader, [])
 
@@ -43,14 +43,14 @@ def read_front(path: str) -> tuple[bytes, list[bytes]]:
 def foreign_write(
     path: str, expected: Expected, front: tuple[bytes, list[bytes]] | None = None
 ) -> str:
-    """The evidence, as a sentence; '' if there is none. front: what `read_front` has just read."""
+    """Describe a foreign write, or return ''. `front` reuses a fresh result of `read_front`."""
     try:
         raw, headers = front or read_front(path)
     except MetadataError:
         return ""
     if _is_as_expected(raw, headers, path, expected):
         return ""
-    seen = look(path, probe=False)  # one reading may have met a write of the cluster
+    seen = look(path, probe=False)  # The first read may have raced with a write by the cluster.
     if seen.problem or seen.is_claimed or expected.identity not in (None, seen.identity):
         return ""
     what = _evidence(seen, expected, has_magic=raw.startswith(_MAGIC_BYTES))
@@ -78,7 +78,7 @@ def _evidence(seen: Look, expected: Expected, *, has_magic: bool) -> str:
         return "its cluster metadata is gone"
     if seen.stamp >= expected.least:
         return ""
-    member = read_member(seen.path)  # a late writer may have put an older superblock there
+    member = read_member(seen.path)  # A late write can revert the superblock, but not the rings.
     newest = Stamp(*member.newest_at)
     if newest >= expected.least or member.superblock is None:
         return ""

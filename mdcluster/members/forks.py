@@ -1,4 +1,4 @@
-"""Members that hold the other half of a forked array (core/rules/forks.py). Nothing is written."""
+"""Read-only detection of disks from the other half of a forked array (`core/rules/forks.py`)."""
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ from mdcluster.workers import Workers
 
 @dataclass(frozen=True, slots=True)
 class ForkedMember:
-    """A device of the other half, and the last commit that it holds."""
+    """A disk from the other half of a fork, with the last commit that it holds."""
 
     seen: Look
     device: DeviceId
@@ -40,14 +40,14 @@ def fork_reason(path: str, name: str) -> Reason:
 
 
 def may_be_forked(superblock: Superblock, state: ArrayState) -> bool:
-    """A cheap test that spares most members the reading of their rings."""
+    """Test the superblock for signs of a fork, so that most members' rings need not be read."""
     roles = dict(enumerate(superblock.dev_roles))
     lacks_one = any(roles.get(member.number, ROLE_MAX + 1) > ROLE_MAX for member in state.in_sync)
     return superblock.guarded and superblock.role <= ROLE_MAX and lacks_one
 
 
 def forked_commit(member: Member, current: Entry) -> Entry | None:
-    """The last commit on a member, if that gives it a role in another history than `current`."""
+    """Return the member's last commit if that diverges from `current` and gives it a role."""
     commit = last_commit(member)
     if commit is None or not is_forked(commit, current):
         return None
@@ -57,7 +57,7 @@ def forked_commit(member: Member, current: Entry) -> Entry | None:
 
 
 def read_forked_commit(path: str, current: Entry) -> Entry | None:
-    """As `forked_commit`. Blocking; DeviceError if unreadable rings leave the answer open."""
+    """Read a disk and call `forked_commit`. Raise DeviceError if bad sectors may hide a fork."""
     member = read_member(path)
     commit = forked_commit(member, current)
     records = (record for ring in member.rings for record in ring.records_of("array"))
@@ -69,7 +69,7 @@ def read_forked_commit(path: str, current: Entry) -> Entry | None:
 
 
 def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> None:
-    """Before metadata is written to a known member. superblock: None if it is torn. Blocking."""
+    """Raise MembersError if the member is forked. `superblock` is None if it is torn."""
     state = current.state
     assert isinstance(state, ArrayState)
     doubtful = superblock is None or may_be_forked(superblock, state)
@@ -78,7 +78,7 @@ def refuse_fork(path: str, superblock: Superblock | None, current: Entry) -> Non
 
 
 class Forks:
-    """Compares the devices of this node with its newest entries."""
+    """A fork detector that compares this node's disks with its newest entries."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class Forks:
         self.entries = entries
 
     async def check(self, seen: Look) -> ForkedMember | None:
-        """The device as a member of another half, if it is one. MdclusterError: cannot tell."""
+        """Return the disk as a `ForkedMember`, or None. Raise MdclusterError if undecidable."""
         entries = self.entries()
         current, cluster = entries.get(seen.array or ""), entries.get(CLUSTER_KEY)
         if not (current and cluster and seen.superblock and seen.header and seen.device):
@@ -109,13 +109,13 @@ class Forks:
         read = partial(read_forked_commit, seen.path, current)
         commit = await self._workers.run(seen.path, self._deadline_ms, read)
         assert isinstance(cluster.state, ClusterState)
-        # An adoption starts a new history, with which commits up to the release do not compare.
+        # Adoption starts a new history, so commits from before the release are not comparable.
         if commit is None or commit.stamp <= gone_at(cluster.state, current.key):
             return None
         return ForkedMember(seen, seen.device, commit)
 
     async def refusal(self, seen: Look) -> str:
-        """Why a fork forbids, or may forbid, using or overwriting the device; else ''."""
+        """Return why a fork, known or possible, forbids using or overwriting the disk, or ''."""
         try:
             found = await self.check(seen)
         except MdclusterError as error:
@@ -123,6 +123,6 @@ class Forks:
         return fork_reason(seen.path, self.entries()[found.commit.key].state.name) if found else ""
 
     async def scan(self, states: Iterable[ArrayState]) -> tuple[Look, ...]:
-        """Every device that may be forked from these arrays; members in use are not read."""
+        """Scan the disks that may be forks of these arrays, skipping members that are in use."""
         idle = [m.device for s in states for m in s.members if m not in s.writable or not s.running]
         return await self._registry.scan(only=idle)

@@ -1,7 +1,7 @@
-"""Leave records on the members: one block per voter, right before the nonce.
+"""Leave records on the members, by which a node reports that it has stopped an array.
 
-Only its own node writes a block, so the write gate is not asked. Every claim of a disk erases the
-records, so that none outlives a release or a fork, where stays are counted anew.
+Each voter has one block before the nonce, which only it writes, so no write gate applies. Claiming
+a disk erases all records, because stay numbers restart after a release or a fork.
 """
 
 import struct
@@ -36,7 +36,7 @@ def encode_record(record: LeaveRecord) -> bytes:
 
 
 def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | None:
-    """Of the node's block; None unless the disk is this member, and no claim is pending on it."""
+    """Return the offset of the node's block, or None if it has none or a claim is pending."""
     standing = prove(path, uuid_of(record.array, "array"), uuid_of(device, "device"))
     if standing.header is None or standing.has_nonce or not standing.guarded:
         return None
@@ -46,7 +46,7 @@ def _offset_bytes(path: str, device: DeviceId, record: LeaveRecord) -> int | Non
 
 
 def write_record(path: str, device: DeviceId, record: LeaveRecord) -> bool:
-    """Blocking."""
+    """Write the record with blocking I/O. Return False if the disk has no block for this node."""
     if (offset_bytes := _offset_bytes(path, device, record)) is None:
         return False
     with DeviceWriter(path, lambda: None) as writer:
@@ -55,7 +55,7 @@ def write_record(path: str, device: DeviceId, record: LeaveRecord) -> bool:
 
 
 def read_record(path: str, device: DeviceId, state: ArrayState, life: Life) -> LeaveRecord | None:
-    """The record of the stay that the state lists for this incarnation. Blocking."""
+    """Return the incarnation's leave record if it matches its current stay in `state`, or None."""
     slot = state.slot_of(life)
     wanted = [LeaveRecord(state.uuid, life, slot.stay if slot else 0, x) for x in (True, False)]
     if (offset_bytes := _offset_bytes(path, device, wanted[0])) is None:
@@ -66,14 +66,14 @@ def read_record(path: str, device: DeviceId, state: ArrayState, life: Life) -> L
 
 
 class LeaveRecordStore:
-    """Has its own threads: a hanging member must not delay the superblocks of a failover."""
+    """Leave record I/O in separate threads, so that a hung member cannot delay a failover."""
 
     def __init__(self, path_of: Callable[[DeviceId], str | None]) -> None:
         self._path_of = path_of
         self._workers = Workers()
 
     async def write(self, state: ArrayState, record: LeaveRecord) -> bool:
-        """Whether some member has it now."""
+        """Write the record to all in-sync members, and return whether any write succeeded."""
         written = False
         for device, path in self._paths(state):
             with suppress(MdclusterError):
@@ -82,7 +82,7 @@ class LeaveRecordStore:
         return written
 
     async def read(self, states: Iterable[ArrayState], life: Life) -> tuple[LeaveRecord, ...]:
-        """Ends at the first array without a record: the node has to be fenced anyway then."""
+        """Read the incarnation's records. Stop at a missing record, as fencing is then needed."""
         found = []
         for state in (state for state in states if life in state.running):
             if (record := await self._read_one(state, life)) is None:

@@ -1,4 +1,4 @@
-"""What stands on one device: read once, without opening anything for writing."""
+"""Read-only scans of a device's metadata, exclusive locks, and the list of devices to scan."""
 
 import errno
 import os
@@ -35,7 +35,7 @@ from mdcluster.metadata.scan import MAX_DEVICES, header_copies, read_member
 from mdcluster.metadata.superblock import Superblock
 
 Identity = tuple[int, int]
-"""What a path leads to: (device, inode) of a file, (0, device number) of a block device."""
+"""Identifies a disk under any path: (st_dev, st_ino) for a file, (0, st_rdev) for a device."""
 
 _GLOB = re.compile(r"[*?\[]")
 _DAMAGED = "damaged md metadata"
@@ -43,14 +43,7 @@ _DAMAGED = "damaged md metadata"
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """One device as read now. problem: why it cannot be used at all ('' if it can).
-
-    everywhere: of one that a user named: what leads to it on other hosts, too. used_since: what
-    stands before the nonce has changed since that was written. in_md: of a device that is, or was,
-    a member of an md array that cannot be read further: what that is. foreign: another use that it
-    seems to have ('' if none). block_bytes: the least that can be written at once.
-    other_cluster: its owner, if that is a cluster other than the one whose registry has read it.
-    """
+    """The result of scanning one device. Text fields are '' if they do not apply."""
 
     path: str
     identity: Identity | None = None
@@ -58,20 +51,20 @@ class Look:
     superblock: Superblock | None = None
     header: Header | None = None
     nonce: Nonce | None = None
-    used_since: bool = False
-    in_md: str = ""
-    foreign: str = ""
-    problem: str = ""
-    everywhere: str = ""
-    block_bytes: int = 512
-    other_cluster: str = ""
-    witness: str = ""  # its ID, if it is a quorum disk
-    late_release: bool = False  # its superblock is plain only because of a late write
-    tail_signature_bytes: int | None = None  # where `foreign` has one near the end
-    lost_header: bool = False  # it has a cluster's superblock, but something replaced the header
-    last_commit: Entry | None = None  # in its rings; read only where the superblock may mislead
-    outdated: bool = False  # a member in sync that lacks a commit which was written to it
-    device: DeviceId | None = field(init=False, default=None)  # the UUID in the superblock
+    used_since: bool = False  # whether the bytes before the nonce changed after it was written
+    in_md: str = ""  # describes md metadata that is damaged or has an unsupported version
+    foreign: str = ""  # describes other data on the device, such as a file system
+    problem: str = ""  # why the device cannot be used at all
+    everywhere: str = ""  # a path that is valid on all hosts; set only for devices a user named
+    block_bytes: int = 512  # the smallest possible write
+    other_cluster: str = ""  # the cluster that owns the device, if that is not this cluster
+    witness: str = ""  # the witness ID, if the device is a quorum disk
+    late_release: bool = False  # whether a former writer's late --release cleared the guard bit
+    tail_signature_bytes: int | None = None  # the offset of a foreign signature in the last MiB
+    lost_header: bool = False  # whether the header was overwritten while the superblock survived
+    last_commit: Entry | None = None  # the newest ring record; only `with_history` reads it
+    outdated: bool = False  # whether this in-sync member lacks a commit that was written to it
+    device: DeviceId | None = field(init=False, default=None)  # the device UUID in the superblock
 
     def __post_init__(self) -> None:
         if self.superblock is not None:
@@ -79,14 +72,14 @@ class Look:
 
     @property
     def torn(self) -> DeviceId | None:
-        """The device whose superblock is damaged, by its cluster area: to be proved."""
+        """The device UUID from the header if the superblock is damaged. It is not yet verified."""
         if self.header is None or self.in_md != _DAMAGED:
             return None
         return DeviceId(str(self.header.device_uuid))
 
     @property
     def overwritten(self) -> tuple[ArrayId, DeviceId] | None:
-        """The member that it is, while something else replaced its superblock or its header."""
+        """The (array, device) IDs of a member whose superblock or header was overwritten."""
         if self.superblock is not None and self.lost_header:
             return _ids(self.superblock.set_uuid, self.superblock.device_uuid)
         if self.superblock is not None or self.header is None or self.other_cluster:
@@ -95,34 +88,32 @@ class Look:
 
     @property
     def unreadable(self) -> Ranges:
-        """The sectors of the array where it may hold filler, by its last commit."""
+        """The array sectors that may hold poison on this disk, according to its last commit."""
         state = self.last_commit.state if self.last_commit else None
         return state.unreadable if isinstance(state, ArrayState) else ()
 
     @property
     def taken_for(self) -> DeviceId | None:
-        """The device that it was marked as, where all hosts died before it had its superblock: to
-        be proved. Not if anything else was done with it since."""
+        """The device UUID in an intact nonce, which identifies a new member after a power cut."""
         if self.nonce is None or self.used_since:
             return None
         return DeviceId(str(self.nonce.device)) if self.in_md in ("", _DAMAGED) else None
 
     @property
     def is_claimed(self) -> bool:
-        """Whether a cluster has marked it for a takeover, and has not written its superblock."""
+        """Whether a cluster has written a nonce to the device, but no superblock yet."""
         return self.nonce is not None and not self.used_since
 
     @property
     def plain(self) -> str:
-        """Why its plain superblock makes it no member of the cluster ('' if it is none)."""
+        """Why the device's plain md superblock excludes it from the cluster, or ''."""
         if self.superblock is None or self.superblock.guarded or self.late_release:
             return ""
         return plain_problem(self.nonce if self._marked_as_itself else None, self.used_since)
 
     @property
     def written_by_mdadm(self) -> bool:
-        """Whether that has used it since a cluster was about to take it in: what was written then
-        may be nowhere else."""
+        """Whether mdadm used the disk after an adoption claimed it, so it may hold unique data."""
         return bool(self.plain) and self._marked_as_itself
 
     @property
@@ -138,7 +129,7 @@ class Look:
 
     @property
     def left_by(self) -> tuple[ArrayId, DeviceId] | None:
-        """The member that it is, or was, by what a cluster has left on it; None for a plain one."""
+        """The (array, device) IDs in any cluster metadata on the disk, or None if it is plain."""
         found: Header | Nonce | None = self.header or self.nonce
         if self.superblock is not None:
             ids = self.superblock.set_uuid, self.superblock.device_uuid
@@ -149,7 +140,7 @@ class Look:
 
     @property
     def stamp(self) -> Stamp | None:
-        """The stamp in the superblock."""
+        """The commit version in the superblock's event count."""
         return None if self.superblock is None else Stamp.of_events(self.superblock.events)
 
 
@@ -158,7 +149,7 @@ def _ids(array: UUID, device: UUID) -> tuple[ArrayId, DeviceId]:
 
 
 def identity_of(path: str) -> Identity:
-    """MembersError unless it is a block device or a regular file."""
+    """Return the path's identity. Raise MembersError unless it is a block device or a file."""
     try:
         status = os.stat(path)
     except (OSError, ValueError) as error:
@@ -172,9 +163,9 @@ def identity_of(path: str) -> Identity:
 
 
 def look(path: str, *, probe: bool = True) -> Look:
-    """Read a device. Raises nothing: what is wrong is in the result.
+    """Scan a device. Errors are returned in `Look.problem` rather than raised.
 
-    probe: fill in `foreign`, which takes dozens of reads; a scan for members does not need it.
+    `probe` also searches for other software's data, which takes dozens of reads.
     """
     try:
         identity = identity_of(path)
@@ -219,7 +210,7 @@ def _lacks_header(device: DeviceReader, superblock: Superblock | None) -> bool:
 
 
 def _of_md(problems: Sequence[MetadataError]) -> str:
-    """A superblock that is there but cannot be read: damaged, cut short, of another version."""
+    """Describe a superblock that exists but is damaged or unsupported, or return ''."""
     for problem in problems:
         if isinstance(problem, UnsupportedError):
             return problem.what
@@ -229,29 +220,29 @@ def _of_md(problems: Sequence[MetadataError]) -> str:
 
 
 class Hold:
-    """A block device that stock md, mount and the like cannot take while this is held."""
+    """An exclusive (O_EXCL) lock that keeps md, mount and mkfs on this host off a block device."""
 
     def __init__(self, fd: int = -1) -> None:
         self._fd = fd
         self.released = False
 
     def release(self) -> None:
-        """More than once does no harm."""
+        """Release the lock. Repeated calls do nothing."""
         self.released = True
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)
 
     def __del__(self) -> None:
-        """One that came too late for whoever wanted it would keep the device for ever."""
+        """Release an abandoned lock, such as a lock acquired after its caller timed out."""
         self.release()
 
 
 def hold(path: str) -> Hold:
-    """Keep a block device from others on this host; nothing to hold for a file.
+    """Lock a block device exclusively on this host. For a regular file, return a dummy lock.
 
-    Each close of a device that was written makes udev look at it, and mdadm take what looks
-    like a plain member. MembersError if it is mounted, in an array, or claimed by a daemon.
+    Without the lock, each close after a write triggers udev, and mdadm assembles plain members.
+    Raise MembersError if the device is mounted, in an array, or locked by a daemon.
     """
     try:
         if not stat.S_ISBLK(os.stat(path).st_mode):
@@ -269,8 +260,10 @@ def hold(path: str) -> Hold:
 def candidates(
     patterns: Iterable[str], hints: Iterable[str] = (), skip: Container[Identity] = ()
 ) -> tuple[str, ...]:
-    """Existing devices: the hints, then what globs match and directories hold, or PARTITIONS lists;
-    at most MAX_DEVICES, each once however many names it has, and none below another one."""
+    """Return up to `MAX_DEVICES` paths to scan: the `hints`, then the matches of `patterns`.
+
+    Each device appears once. Multipath paths and devices under device mapper are left out.
+    """
     found: dict[Identity, str] = {}
     names, wwids = [*hints], multipath_wwids()
     for pattern in patterns:
@@ -281,7 +274,7 @@ def candidates(
         try:
             identity = identity_of(name)
         except MembersError:
-            continue  # a directory, a socket, a name just removed
+            continue  # The name is a directory or a socket, or was just removed.
         if identity in found or identity in skip:
             continue
         if identity[0] != 0 or not (is_covered(identity[1]) or is_path_of(wwids, identity[1])):

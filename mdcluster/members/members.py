@@ -1,9 +1,9 @@
-"""The members of all arrays, as the runtime sees them: one method for each effect on them.
+"""The runtime's interface to the member disks, with one method for each effect of the core.
 
-Everything that touches a device runs in an expendable thread with a deadline; the event loop
-never waits for a disk, and a slow device delays only what is asked of it. The answers hold what
-went wrong as text, ready for the core's events; GateShutError shows only as "nothing was
-written": the core asks again when it has a lease.
+Every device access runs in a worker thread with a deadline, so the event loop never waits for a
+disk, and a slow disk delays only its own requests. Most methods return errors as text for the
+core's events. A closed write gate is reported as "nothing was written", and the core retries once
+it has a lease.
 """
 
 import asyncio
@@ -81,7 +81,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Proved:
-    """The answer to claims: as the core's Prepared."""
+    """The result of `Members.prepare`, which becomes the core's `Prepared` event."""
 
     problem: str
     found: tuple[tuple[DeviceId, Stamp], ...] = ()
@@ -89,12 +89,11 @@ class Proved:
 
 
 class Members:
-    """For one daemon and one event loop.
+    """The member disks of one daemon. Use it from a single event loop.
 
-    patterns: Settings.driver.members. entries: the newest entries of this node by key, read
-    whenever the cluster's identity or the other arrays matter. in_use, places: as for the Registry.
-    alone: whether this is the only daemon on this machine. projected: the commit that every member
-    of an array is known to have got.
+    `patterns`, `in_use` and `places` are passed to `Registry`. `entries` returns this node's newest
+    entries by key. `alone` returns whether this is the only daemon on the host. `projected` returns
+    the newest commit version that is known to be on every member of an array.
     """
 
     def __init__(
@@ -114,7 +113,7 @@ class Members:
         projected: Callable[[ArrayId], Stamp] = lambda _: ZERO,
     ) -> None:
         self._projected = projected
-        self._writes: set[object] = set()  # gated, and under way in some thread
+        self._writes: set[object] = set()  # the gated writes that are running in worker threads
         self._me = me
         self._gate = gate
         self._timing = timing
@@ -133,7 +132,7 @@ class Members:
         self._marked: dict[int, list[Marked]] = {}
         self._marking: set[Identity | None] = set()
 
-    # --- what this node knows ---------------------------------------------------------------
+    # --- shared checks and queries ----------------------------------------------------------
 
     def _cluster(self) -> ClusterState:
         entry = self._entries().get(CLUSTER_KEY)
@@ -154,19 +153,19 @@ class Members:
         return replace(seen, other_cluster=owner) if owner else seen
 
     def _if_ours(self, path: str, write: Callable[[], T]) -> T:
-        """Blocking. Every write to a device that is already a member goes through here."""
+        """Call `write`, unless another cluster has adopted the member. This call blocks."""
         self._ownership.check(path)
         return write()
 
     def _if_intact(self, path: str, expected: Expected, write: Callable[[], T]) -> T:
-        """Blocking. A new superblock must not hide that someone else has written to the member."""
+        """Like `_if_ours`, but also refuse after a foreign write, which `write` would conceal."""
         self._ownership.check(path)
         if why := foreign_write(path, expected):
             raise OverwrittenError(why)
         return write()
 
     async def _gated(self, path: str, write: Callable[[], T]) -> T:
-        """Every write that asks the gate runs here, so that a late one is known."""
+        """Run a gated write in a thread, and track it for `is_writing` even after a timeout."""
 
         def counted() -> T:
             self._writes.add(write)
@@ -181,8 +180,7 @@ class Members:
         return bool(self._writes)
 
     def expected(self, array: ArrayId) -> dict[DeviceId, Expected]:
-        """What the members must show that the cluster writes to. Of an array that runs here,
-        only those that md has open."""
+        """Return the expected metadata of the members md has open, or else all writable members."""
         entry, opened = self._entries().get(array), self._in_use_by(array)
         if entry is None or not isinstance(entry.state, ArrayState) or entry.state.released:
             return {}
@@ -200,24 +198,23 @@ class Members:
                 raise answer
 
     def arrays(self) -> tuple[ArrayState, ...]:
-        """The arrays of the cluster, as this node knows them."""
         states = (entry.state for entry in self._entries().values())
         return tuple(state for state in states if isinstance(state, ArrayState))
 
     def state(self, array: ArrayId) -> ArrayState:
-        """As :meth:`arrays`; MembersError if this node does not know it."""
+        """Return the array's newest state. Raise MembersError if this node does not know it."""
         entry = self._entries().get(array)
         if entry is not None and isinstance(entry.state, ArrayState):
             return entry.state
         raise MembersError(f"array {array} is not known on this node")
 
     async def paths_of(self, state: ArrayState) -> dict[DeviceId, str]:
-        """For the driver's assemble: all members but the faulty that are to be found here.
+        """Return the paths of the non-faulty members that this node can find, for `assemble`.
 
-        AdoptedError if another cluster owns one that md has not opened yet.
+        Raise AdoptedError if another cluster owns a member that md has not opened yet.
         """
         for member in state.writable:
-            self._let_go(state.uuid, member.device)  # committed by another writer, meanwhile
+            self._let_go(state.uuid, member.device)  # Another writer may have committed our claim.
         wanted = [member.device for member in state.writable]
         if not all(map(self.registry.path_of, wanted)):
             await self.registry.scan(only=wanted)
@@ -228,16 +225,16 @@ class Members:
 
     @property
     def paths(self) -> dict[DeviceId, str]:
-        """Where each device was seen last."""
+        """The path at which each device was last seen."""
         return self.registry.paths
 
     @property
     def former_paths(self) -> dict[DeviceId, str]:
-        """Where those were that are not to be found now."""
+        """The last known paths of the devices that are now missing."""
         return self.registry.former_paths
 
     async def look(self, paths: Iterable[str]) -> dict[str, Look]:
-        """What stands on these devices now, read-only; what is wrong with one is in its Look."""
+        """Scan these devices now. Errors are reported in each result's `problem`."""
         names = tuple(dict.fromkeys(paths))
         looks = await self.registry.look_all(names)
         return {
@@ -246,9 +243,9 @@ class Members:
         }
 
     async def with_history(self, looks: Mapping[str, Look]) -> dict[str, Look]:
-        """Add the last commit in each disk's rings, which takes megabytes of reading.
+        """Add the last commit from each disk's rings to the scans. This reads megabytes per disk.
 
-        A disk without a header is read as a member of the same array as the others.
+        For a disk without a header, another disk's header supplies the layout of the rings.
         """
         shared = next((seen.header for seen in looks.values() if seen.header), None)
 
@@ -274,24 +271,24 @@ class Members:
         )
 
     async def present(self) -> dict[DeviceId, str]:
-        """Every device that shows itself on this node right now, clones left out."""
+        """Scan now, and return the path of every member found on this node, except clones."""
         places = [one.device for one in await self.registry.scan() if one.device is not None]
         known = self.registry.paths
         return {device: known[device] for device in places if device in known}
 
-    # --- WriteSuperblocks -------------------------------------------------------------------
+    # --- writing superblocks ----------------------------------------------------------------
 
     async def write_superblocks(
         self, entry: Entry, projected: Stamp = ZERO, *, late_writes: bool = False
     ) -> Written:
-        """Own ring record, then superblock, on all members but the faulty: written, failed.
+        """Write the commit to all non-faulty members. Return (written, failed with reasons).
 
-        A member in sync that shows nothing as new as `projected` is an old copy, and fails. One
-        that another cluster has adopted fails with Code.CONFLICT, one that may only be out of reach
-        with Code.UNAVAILABLE. For the other codes and `late_writes`, see `WriteSuperblocks`.
+        An in-sync member without a commit as new as `projected` fails as an old copy. An adopted
+        member fails with `Code.CONFLICT`, and a possibly unreachable one with `Code.UNAVAILABLE`.
+        `WriteSuperblocks` describes the other codes and `late_writes`.
 
-        Both are empty if the gate is shut: nothing may be said of any member then. MembersError
-        if this node must not or cannot write whatever the member.
+        If the write gate is closed, both results are empty, so that no member is blamed. Raise
+        MembersError for a problem that prevents this node from writing to any member.
         """
         state = entry.state
         if not isinstance(state, ArrayState):
@@ -311,12 +308,12 @@ class Members:
         return written, tuple((member.device, why) for member, why in pairs if why)
 
     async def _write_one(self, member: Member, writing: Writing, late_writes: bool) -> str:
-        """'' if written, or why not; raises what is no fault of the member."""
+        """Return why the member could not be written, or ''. Raise errors not caused by it."""
         device = member.device
         memo = self._memos.pop(device, None)
         opened = self._in_use_by(writing.state.uuid).get(device)
         if memo is not None and opened != memo.identity:
-            memo = None  # nobody has it open here: it may be another disk by now
+            memo = None  # md does not have this disk open, so the path may lead to another disk.
         check, held = self._gate.check, self._held(writing.state.uuid, device) is not None
         try:
             path = await self.registry.find(device)
@@ -338,29 +335,29 @@ class Members:
             return Reason(Code.UNAVAILABLE, str(error))
         except OverwrittenError as error:
             if opened is None:
-                self.registry.forget(device)  # another disk may have taken its path
+                self.registry.forget(device)  # Another disk may have taken the member's path.
             return Reason(Code.INVALID, str(error))
         except MdclusterError as error:
-            self.registry.forget(device)  # looked for again, should it have moved
+            self.registry.forget(device)  # Search for the device next time, in case it has moved.
             answered = isinstance(error, WrongDeviceError | OldCopyError | WriteRejectedError)
             return str(error) if answered else Reason(Code.UNAVAILABLE, str(error))
         finally:
-            self._let_go(writing.state.uuid, device)  # or our own md could not take it
+            self._let_go(writing.state.uuid, device)  # The lock would keep the local md out too.
         self._settled(writing.state.uuid, device)
         return ""
 
     async def _is_being_claimed(self, path: str, device: DeviceId) -> bool:
-        """Whether its first write, which erases signatures in the data area, is still to come."""
+        """Whether the disk awaits its first commit, which erases signatures in the data area."""
         seen = await self.registry.look(path, probe=False)
         return seen.nonce is not None and not (seen.device == device and seen.left_by)
 
     @property
     def _marks(self) -> list[Marked]:
-        """All devices that are just being taken into an array."""
+        """The devices that this node has claimed with a nonce for a change in progress."""
         return [one for marked in self._marked.values() for one in marked]
 
     def _held(self, array: ArrayId, device: DeviceId) -> Marked | None:
-        """The mark on this device, by which it is kept from stock md on this host."""
+        """Return this node's claim on the device, which includes its exclusive lock, or None."""
         ids = array, device
         marks = self._marks
         return next((m for m in marks if (str(m.nonce.array), str(m.nonce.device)) == ids), None)
@@ -370,7 +367,7 @@ class Members:
             one.hold.release()
 
     def _settled(self, array: ArrayId, device: DeviceId) -> None:
-        """The device has a superblock: nothing is put back there any more."""
+        """Forget the claim on a device that now has a superblock, so that it is never undone."""
         if settled := self._held(array, device):
             for op, marked in list(self._marked.items()):
                 self._marked[op] = [one for one in marked if one is not settled]
@@ -380,7 +377,7 @@ class Members:
     # --- adoption ---------------------------------------------------------------------------
 
     async def adoption(self, paths: Sequence[str], name: str | None, force: bool) -> AdoptArray:
-        """The change that takes these plain members in; MdclusterError if it cannot be made."""
+        """Read these plain members and return the change to adopt them, or raise MdclusterError."""
         deadline_ms = self._timing.probe_deadline_ms
         calls = (
             self.workers.run(path, deadline_ms, partial(read_plain, path, force)) for path in paths
@@ -395,9 +392,9 @@ class Members:
         return change
 
     async def _adopted_otherwise(self, adopt: AdoptArray, force: bool) -> str:
-        """Why these members are not, or not any more, what the change says ('' if they are)."""
+        """Read the members again, and return why they no longer match `adopt`, or ''."""
         try:
-            name = None if adopt.state.set_name else adopt.state.name  # as it was asked for
+            name = None if adopt.state.set_name else adopt.state.name  # the requested --name
             found = await self.adoption(adopt.paths, name, force)
         except MdclusterError as error:
             return str(error)
@@ -408,7 +405,7 @@ class Members:
             "this node; try again"
         )
 
-    # --- WriteNonces, DropNonces ------------------------------------------------------------
+    # --- claiming new disks with nonces -----------------------------------------------------
 
     async def write_nonces(
         self,
@@ -418,7 +415,7 @@ class Members:
         force: bool,
         adopt: AdoptArray | None = None,
     ) -> tuple[str, tuple[tuple[DeviceId, bytes], ...]]:
-        """Why the devices cannot be taken, or '' and the nonce written to each."""
+        """Claim the devices. Return (error, ()), or '' and the nonce written to each device."""
         members = [await self._as_here(member) for member in members]
         if lost := next((m.device for m in members if not m.path), None):
             return Reason(Code.NOT_FOUND, f"member {lost} was not found"), ()
@@ -444,7 +441,7 @@ class Members:
     async def _forked(
         self, members: Sequence[NewMember], looks: Sequence[Look], force: bool
     ) -> str:
-        """Force overwrites a forked device as a new member; a re-add would mix the two halves."""
+        """Refuse a forked disk. `force` allows overwriting it, but a re-add would mix the data."""
         for member, seen in zip(members, looks, strict=True):
             overruled = force and seen.device != member.device
             if not overruled and (why := await self.forks.refusal(seen)):
@@ -454,8 +451,10 @@ class Members:
     async def _larger_blocks(
         self, array: ArrayId, members: Sequence[NewMember], looks: Sequence[Look]
     ) -> str:
-        """Which new member of an array has larger blocks than the others ('' for none): the array
-        would keep them for good, and what was made for smaller ones would not be found in it."""
+        """Return a refusal if a new member has a larger block size than the array, or ''.
+
+        The array would keep that size permanently, which can make its file systems unreadable.
+        """
         state = next((one for one in self.arrays() if one.uuid == array), None)
         if state is None:
             return ""
@@ -476,7 +475,7 @@ class Members:
         return ""
 
     def _in_other_hands(self, looks: Sequence[Look]) -> str:
-        """Which device another change is just taking ('' for none): no superblock tells it yet."""
+        """Return a refusal if a concurrent change is claiming one of the devices, or ''."""
         taken = self._marking | {one.identity for one in self._marks if not one.hold.released}
         busy = next((seen.path for seen in looks if seen.identity in taken), "")
         return busy and Reason(
@@ -501,19 +500,18 @@ class Members:
         return "", values
 
     async def _as_here(self, member: NewMember) -> NewMember:
-        """One that was a member before is found by its UUID, whatever it is called where it was
-        named."""
+        """Look up a current or former member by UUID, since its path may be another host's."""
         arrays = self.arrays()
         if not any(a.member(member.device) or a.former(member.device) for a in arrays):
             return member
         path = self.registry.path_of(member.device)
         if path is None or (await self.registry.look(path, probe=False)).device != member.device:
-            await self.registry.scan()  # a disk that returns may have another name
+            await self.registry.scan()  # A returning disk may have a new name.
             path = self.registry.path_of(member.device)
         return member if path is None else replace(member, path=path)
 
     async def _mark(self, array: ArrayId, member: NewMember, seen: Look) -> Marked | str:
-        # The local md keeps its exclusive claim on a faulty member until that is removed.
+        # The local md keeps its exclusive lock on a faulty member until the member is removed.
         attached = any(
             state.member(member.device) not in (None, *state.writable)
             and any(life.node == self._me for life in state.running)
@@ -529,7 +527,7 @@ class Members:
         return marked
 
     async def drop_nonces(self, op: int) -> str:
-        """Put back what stood there; '' or why that was not possible everywhere."""
+        """Undo an operation's claims by restoring the nonce blocks. Return any errors, or ''."""
         return await self._unmark(self._marked.pop(op, []))
 
     async def _unmark(self, marked: Sequence[Marked]) -> str:
@@ -540,19 +538,19 @@ class Members:
         return "; ".join(problems)
 
     async def _say(self, path: str, call: Callable[[], None]) -> str:
-        """'' if it went well, why not otherwise."""
+        """Run a gated write, and return its error message, or '' on success."""
         try:
             await self._gated(path, call)
         except MdclusterError as error:
             return str(error)
         return ""
 
-    # --- EraseSuperblock --------------------------------------------------------------------
+    # --- erasing metadata -------------------------------------------------------------------
 
     async def erase(self, array: ArrayId, device: DeviceId, path: str, force: bool) -> str:
-        """Take md's superblocks and the cluster's blocks off it: '' or why not.
+        """Erase the md and cluster metadata of a device. Return the error, or ''.
 
-        path: where it was named. force: although it is another cluster's.
+        `path` is only a hint. `force` also erases a forked disk or another cluster's member.
         """
         looks = await self.registry.scan([path])
         seen = [one for one in looks if one.left_by == (array, device)]
@@ -585,16 +583,15 @@ class Members:
             f"{seen.path} belongs to {owner}; use --force only if that cluster no longer exists",
         )
 
-    # --- PrepareDevices ---------------------------------------------------------------------
+    # --- verifying devices in a prepare round -----------------------------------------------
 
     async def prepare(self, claims: Sequence[Claim], *, named: bool = False) -> Proved:
-        """Find and prove devices: by the nonce, or (empty nonce) by the UUID in the superblock.
+        """Find and verify each device by its nonce or, if that is empty, by its superblock's UUID.
 
-        named: the paths were named on this host, so that one that leads elsewhere here is another
-        device than was meant: the writer's host has it under that name.
-        found: with the stamp of the superblock; of one proved by its nonce with that of the
-        newest commit on it as this very member, ZERO if it was none. problem: a device is there
-        twice, so that none of them may be used.
+        `named` means that the user gave the paths on this host, so each path must lead to the disk
+        that the writer claimed. In the result, `found` has each superblock's commit version. For a
+        claimed disk it has the newest commit on the disk as this member, or `ZERO` for a new disk.
+        `problem` is set if a device is duplicated or forked, and then no device may be used.
         """
         for claim in claims:
             if claim.path:
@@ -612,10 +609,10 @@ class Members:
             same = [one for one in looks if one.device == claim.device]
             if len(seen) > 1:
                 return Proved(_twice(claim, seen, "the nonce" if claim.nonce else "the UUID"))
-            if len(same) > 1:  # and one of them has the nonce: later nobody could tell which
+            if len(same) > 1:  # Once the nonce is erased, the clones could not be told apart.
                 return Proved(_twice(claim, same, "the UUID"))
             if not seen:
-                if not same:  # else it is known by its superblock: asked again, after the commit
+                if not same:  # Keep the path if the request is a repeat from after the commit.
                     self.registry.forget(claim.device)
                 why = self._why_missing(claim, looks)
                 missing.append((claim.device, f"{why}; {ONE_NAME}" if named else why))
@@ -637,7 +634,7 @@ class Members:
         return Proved("", tuple(found), tuple(missing))
 
     async def too_small(self, array: ArrayId, size_sectors: int) -> str:
-        """Which member lacks room for this component size, as this host sees it now; or ''."""
+        """Return an error if a member is too small for this component size on this host, or ''."""
         state = self.state(array)
         paths = await self.paths_of(state)
         looks = await self.look(paths.values())
@@ -649,14 +646,14 @@ class Members:
         return next(filter(None, found), "")
 
     def _outgrown(self, seen: Look, claim: Claim) -> str:
-        """The array was grown while this host was away, and it has not noticed the new size."""
+        """Return an error if the array grew, but this host still sees the disk's old size."""
         for state in self.arrays() if not claim.nonce else ():
             if member := state.member(claim.device):
                 return _lacks_room(seen, member, state.used_sectors)
         return ""
 
     async def _forked_in_sync(self, claims: Sequence[Claim], looks: Sequence[Look]) -> str:
-        """If such a member were only missing, the array would start on the older half."""
+        """Refuse a forked in-sync member. Treating it as missing would start the older half."""
         opened = {claim.device for claim in claims if not claim.nonce}
         for seen in (one for one in looks if one.device in opened):
             entry = self._entries().get(seen.array or "")
@@ -668,7 +665,7 @@ class Members:
         return ""
 
     async def _stamp(self, seen: Look, claim: Claim) -> Stamp:
-        """One that comes back may have the superblock of a late writer: its rings know better."""
+        """Return the disk's commit version. A returning member's rings may have a newer version."""
         if seen.device != claim.device or seen.stamp is None:
             return ZERO
         if not claim.nonce:
@@ -684,9 +681,11 @@ class Members:
         return max(seen.stamp, Stamp(*member.newest_at))
 
     async def _busy(self, seen: Look, claim: Claim) -> str:
-        """A disk that is new to the cluster must not be in use on this host: it may be mounted here
-        and nowhere else. (One that was a member may still be attached to our own md; and the writer
-        holds it, perhaps on this very host.)"""
+        """Return an error if a new disk is in use on this host, for example mounted, or ''.
+
+        The check skips former members, which the local md may still have attached, and shared
+        hosts, where another daemon may be the writer that has locked the disk.
+        """
         known = (a.member(claim.device) or a.former(claim.device) for a in self.arrays())
         if not claim.nonce or any(known) or not self._alone():
             return ""
@@ -701,7 +700,7 @@ class Members:
         return ""
 
     def _foreign(self, seen: Look, claim: Claim) -> str:
-        """A stamp counts only under the cluster's own UUID; a nonce says: it is taken over."""
+        """Return an error if another cluster owns the disk, unless a nonce is taking it over."""
         ours = self._cluster_uuid()
         if (
             claim.nonce
@@ -736,17 +735,17 @@ class Members:
         where = f" (given as {claim.path})" if claim.path else ""
         return f"none of {len(looks)} devices here shows {what}{where}"
 
-    # --- bitmap slots -----------------------------------------------------------------------
+    # --- zeroing bitmap slots ---------------------------------------------------------------
 
     async def zero_slot(self, state: ArrayState, index: int) -> str:
-        """Zero a dead life's slot on all members but the faulty, gated: '' or why not."""
+        """Zero a dead incarnation's slot on all non-faulty members. Return the errors, or ''."""
         return await self._zero(state, index, self._gate.check)
 
     async def clear_own_slot(self, state: ArrayState, index: int) -> str:
-        """Zero the slot newly given to this life, before the array is assembled: '' or why not.
+        """Zero this incarnation's new slot before the array is assembled. Return errors, or ''.
 
-        The slot is this life's own, so the gate is not asked. Never for an array that this life
-        has run already: its bits are what a resync after its death lives on.
+        Only this node writes the slot, so no write gate applies. Never call this once the
+        incarnation has run the array, because a resync after its crash depends on the bits.
         """
         return await self._zero(state, index, own_block)
 
@@ -767,10 +766,10 @@ class Members:
         checked = partial(self._if_ours, path, call)
         return await self._say(path, checked)
 
-    # --- ProbeMember ------------------------------------------------------------------------
+    # --- probing members --------------------------------------------------------------------
 
     async def probe(self, state: ArrayState, device: DeviceId) -> str:
-        """Can this node write and read the member? '' or why not."""
+        """Test that this node can write and read the member. Return the error, or ''."""
         try:
             path = await self.registry.find(device)
             ids = uuid_of(state.uuid, "array"), uuid_of(device, "device"), uuid_of(self._me, "node")
@@ -784,9 +783,9 @@ class Members:
 def _all_missing_if_adopted(
     claims: Sequence[Claim], looks: Sequence[Look]
 ) -> tuple[tuple[DeviceId, str], ...]:
-    """The array lives on in the cluster that has adopted a member, so the others are outdated.
+    """Report all members as missing if another cluster has adopted any of them.
 
-    If only that member were missing, the array would start degraded and serve old data.
+    The array continues in that cluster. Starting the other members degraded would serve old data.
     """
     wanted = [claim.device for claim in claims if not claim.nonce]
     ours = {one.device for one in looks if not one.other_cluster}
@@ -838,7 +837,7 @@ def _shows(seen: Look, claim: Claim) -> bool:
 
 
 def _plain(seen: Look, claim: Claim) -> str:
-    """A known member that is mdadm's (again). A nonce of this claim says: it is taken in."""
+    """Return an error if a known member is now a plain md member and is not being adopted."""
     return "" if claim.nonce else seen.plain
 
 

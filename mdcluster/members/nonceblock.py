@@ -1,10 +1,10 @@
-"""The block by which a device is recognised on every host before it has a superblock.
+"""The nonce block, which identifies a device on every host before it has a superblock.
 
-4 KiB, right before the cluster area, where neither a superblock nor anything of the area
-stands: magic, version, array, device, nonce, and a SHA-256 over these cut to 16 bytes.
+The block is the 4 KiB right before the cluster area. It holds a magic number, a version, the array
+and device UUIDs, the nonce, and a SHA-256 of these fields truncated to 16 bytes.
 
-Half of the nonce is drawn, half is a digest of all that stands before the block: whoever uses the
-device for something else changes that, and the nonce proves it no more.
+Half of the nonce is random. The other half is a digest of all bytes before the block, so using the
+device for anything else invalidates the nonce.
 """
 
 import secrets
@@ -29,19 +29,19 @@ _BLOCK: Final = struct.Struct("<8sI4x16s16s16s")
 
 @dataclass(frozen=True, slots=True)
 class Nonce:
-    """Which device, of which array to be, this is; `value` was made for one attempt."""
+    """A claim of a device for an array. `value` is unique to one attempt to claim the device."""
 
     array: UUID
     device: UUID
     value: bytes
 
     def is_of(self, before: bytes) -> bool:
-        """Whether what stands before the block is what stood there when it was written."""
+        """Whether the bytes `before` the block are unchanged since the nonce was written."""
         return self.value[_DRAWN_BYTES:] == _digest_of(before)
 
 
 def new_value(before: bytes) -> bytes:
-    """For one attempt to take a device; before: its first NONCE_OFFSET_BYTES."""
+    """Return a new nonce value. `before` holds the first `NONCE_OFFSET_BYTES` of the device."""
     return secrets.token_bytes(_DRAWN_BYTES) + _digest_of(before)
 
 
@@ -50,8 +50,7 @@ def _digest_of(before: bytes) -> bytes:
 
 
 def plain_problem(nonce: Nonce | None, used_since: bool) -> str:
-    """Why a device with a plain superblock is no member of the cluster ('' if it is just being
-    taken in). nonce: that of this very claim. used_since: what stands before it has changed."""
+    """Return why a plain md member is not this cluster's, or '' if its `nonce` is still intact."""
     if nonce is None:
         return (
             "it has the superblock of a plain md array: it was released, or restored from an old "
@@ -66,14 +65,12 @@ def plain_problem(nonce: Nonce | None, used_since: bool) -> str:
 
 
 def encode_nonce(nonce: Nonce) -> bytes:
-    """The 4096 bytes of the block."""
     head = _BLOCK.pack(_MAGIC, _VERSION, nonce.array.bytes, nonce.device.bytes, nonce.value)
     return (head + digest(head)).ljust(BLOCK, b"\0")
 
 
 def read_nonce(device: DeviceReader, superblock: Superblock | None) -> Nonce | None:
-    """The nonce on a device. A bad sector there costs the cluster no member that has a superblock
-    of its own; of any other device it is an error (DeviceError)."""
+    """Return the nonce or None. A read error raises DeviceError, except on a cluster member."""
     if device.size_bytes < NONCE_OFFSET_BYTES + BLOCK:
         return None
     try:
@@ -85,7 +82,7 @@ def read_nonce(device: DeviceReader, superblock: Superblock | None) -> Nonce | N
 
 
 def was_used_since(device: DeviceReader, nonce: Nonce | None) -> bool:
-    """Whether what stands before the nonce has changed since that was written, or may have."""
+    """Whether the bytes before the nonce have changed since it was written, or are unreadable."""
     if nonce is None:
         return False
     try:
@@ -95,12 +92,12 @@ def was_used_since(device: DeviceReader, nonce: Nonce | None) -> bool:
 
 
 def nonce_is_damaged(raw: bytes) -> bool:
-    """Whether a nonce was written in a block that :func:`decode_nonce` reads none from."""
+    """Whether the block has a nonce's magic number, but `decode_nonce` rejects it."""
     return raw[: len(_MAGIC)] == _MAGIC and decode_nonce(raw) is None
 
 
 def decode_nonce(raw: bytes) -> Nonce | None:
-    """The nonce in a block, None if there is none (whatever else stands there)."""
+    """Return the nonce in the block, or None if the block holds no valid nonce."""
     head, seal = raw[: _BLOCK.size], raw[_BLOCK.size : _BLOCK.size + 16]
     if len(raw) < BLOCK or raw[:8] != _MAGIC or seal != digest(head):
         return None

@@ -1,8 +1,7 @@
-"""Taking devices for a new array or a new member: may they be taken, and marking them. Blocking.
+"""Claiming disks for a new array or as new members: the checks, and writing the nonce. Calls block.
 
-Each device is marked by a block with a nonce that every node must read back before the device
-is used: a clone shows it twice, a wrong path not at all. What stood there is kept and put back
-if the operation is abandoned.
+Every node must read the nonce back before the disk is used. A clone shows the nonce twice, and a
+wrong path does not show it at all. The block's old contents are restored if the claim is abandoned.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -41,7 +40,7 @@ Check = Callable[[], None]
 
 @dataclass(frozen=True, slots=True)
 class Marked:
-    """A block that was replaced by a nonce; the device is held until it has a superblock."""
+    """A claimed disk, locked until it has a superblock. `before` is the block under the nonce."""
 
     path: str
     identity: Identity | None
@@ -57,9 +56,9 @@ def objection(
     arrays: Iterable[ArrayState],
     force: bool,
 ) -> str:
-    """Why these devices cannot be taken ('' if they can). looks: in the order of members.
+    """Return why these disks cannot be claimed, or ''. `looks` is in the order of `members`.
 
-    What force overrules is told of all of them at once: it overrules all of it.
+    The warnings that `force` overrides are reported together, because it overrides all of them.
     """
     names: dict[Identity, str] = {}
     known = tuple(arrays)
@@ -91,7 +90,7 @@ def objection(
 
 
 def loss_by_adding(seen: Look, arrays: Iterable[ArrayState]) -> str:
-    """What an --add overwrites without asking; '' if nothing."""
+    """Describe the data that --add would overwrite without asking, or return ''."""
     if seen.superblock is None or not _is_left_over(seen, arrays):
         return ""
     return f"{seen.path} no longer has the data of the former array {seen.superblock.set_name}"
@@ -119,8 +118,7 @@ def _adopted(state: ArrayState, device: DeviceId, path: str, seen: Look) -> Reas
 
 
 def _exchanged(state: ArrayState, member: NewMember, seen: Look) -> str:
-    """Of a re-add: it has to be the very member, with all that it had, unless mdadm has written
-    to it."""
+    """Refuse a re-add unless the disk has the member's metadata and mdadm has not written to it."""
     cause = f"{member.path} does not have that member's metadata: it was wiped or exchanged"
     if (seen.array, seen.device) == (state.uuid, member.device) and not seen.lost_header:
         if not seen.plain:
@@ -134,7 +132,7 @@ def _exchanged(state: ArrayState, member: NewMember, seen: Look) -> str:
 def _taken(
     member: NewMember, seen: Look, state: ArrayState | None, arrays: tuple[ArrayState, ...]
 ) -> str:
-    """Which array of this cluster has it."""
+    """Return a refusal if an array of this cluster still uses the disk, or ''."""
     device = seen.device or (DeviceId(str(seen.nonce.device)) if seen.nonce else None)
     for other in arrays:
         present = other.member(device) if device is not None else None
@@ -154,12 +152,12 @@ def _taken(
 
 
 def _doubt(array: ArrayId, member: NewMember, seen: Look, state: ArrayState | None) -> str:
-    """What would be lost if it were overwritten ('' if nothing is known to be)."""
+    """Describe the data that overwriting the disk would destroy, or return ''."""
     if seen.other_cluster and seen.array == array:
         return f"{member.path} belongs to another {seen.other_cluster}: it may have newer data"
     if seen.superblock is not None and seen.array == array and not seen.written_by_mdadm:
         if not _went_on(seen, state):
-            return ""  # it was removed from this array and comes back as a new member
+            return ""  # The disk was removed from this array and returns as a new member.
         return (
             f"{member.path} was in use without the current in-sync members: it may have newer data"
         )
@@ -178,8 +176,11 @@ def _doubt(array: ArrayId, member: NewMember, seen: Look, state: ArrayState | No
 
 
 def _went_on(seen: Look, state: ArrayState | None) -> bool:
-    """Whether the device has data, and says that all who have them now had failed: the array was
-    taken over from the wrong member. (For stock md who is away is a spare: md.c, super_1_sync.)"""
+    """Whether the disk has data and marks all current in-sync members as failed.
+
+    The array was then adopted from the wrong member. Plain md records an absent member as a spare
+    (drivers/md/md.c, super_1_sync).
+    """
     told = seen.superblock
     if state is None or told is None or told.role > ROLE_MAX or told.feature_map & FEATURE_RECOVERY:
         return False
@@ -192,9 +193,9 @@ def _went_on(seen: Look, state: ArrayState | None) -> bool:
 def mark(
     seen: Look, array: ArrayId, member: NewMember, check: Check, *, exclusive: bool = True
 ) -> Marked:
-    """Write the nonce and read it back. Raises MembersError, MetadataError, or as `check` does.
+    """Write a nonce to the disk and read it back, or raise MembersError or MetadataError.
 
-    seen: as it was found free. Another change may have taken it since: then it is not marked.
+    The claim fails if another change has claimed the disk since the scan `seen`.
     """
     path = seen.path
     held = hold(path) if exclusive else Hold()
@@ -207,10 +208,10 @@ def mark(
             nonce = Nonce(uuid_of(array, "array"), uuid_of(member.device, "device"), value)
             before = reader.read(NONCE_OFFSET_BYTES, BLOCK)
             left = decode_nonce(before)
-            if left != seen.nonce:  # by another path to the disk, with what stood here
+            if left != seen.nonce:  # Another change has claimed the disk through a different path.
                 raise MembersError(f"{path} was just claimed by another operation")
             if left is not None:
-                before = bytes(BLOCK)  # left behind by a writer that died
+                before = bytes(BLOCK)  # Never restore the stale nonce of a dead writer.
             with DeviceWriter(path, check) as writer:
                 writer.write(NONCE_OFFSET_BYTES, encode_nonce(nonce))
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != nonce:
@@ -222,7 +223,7 @@ def mark(
 
 
 def unmark(marked: Marked, check: Check) -> None:
-    """Put back what stood there, unless something else has been written since."""
+    """Restore the nonce block, unless it has been overwritten since, and unlock the disk."""
     try:
         with DeviceReader(marked.path) as reader:
             if decode_nonce(reader.read(NONCE_OFFSET_BYTES, BLOCK)) != marked.nonce:

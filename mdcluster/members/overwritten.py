@@ -1,7 +1,7 @@
-"""Saves what a recovering member holds in sectors that no member in sync can supply.
+"""Backups of a recovering member's old data in sectors that no in-sync member can supply.
 
-The recovery overwrites those sectors with poison, since nothing rules out a write while the member
-was away. They may still be the only copy, which only an administrator can judge.
+The recovery overwrites these sectors with poison, because they may have been written while the
+member was away. The old data may still be the only copy, which only an administrator can judge.
 """
 
 import logging
@@ -29,14 +29,14 @@ DEADLINE_MS: Final = 3000
 
 
 class OverwrittenSectors:
-    """One file per range in the state directory of every node that runs the array."""
+    """The backups, stored as one file per range in the state directory of each running node."""
 
     def __init__(self, state_dir: Path) -> None:
         self._folder = state_dir / "overwritten"
         self._workers = Workers()
 
     async def save(self, state: ArrayState, new: Ranges, paths: Mapping[DeviceId, str]) -> None:
-        """Before the driver learns of these ranges. A failure does not stop the recovery."""
+        """Back up the `new` ranges before the driver learns of them. Errors are only logged."""
         for member in state.members:
             spans = intersection(new, only_copies(state, member))
             if not spans or (path := paths.get(member.device)) is None:
@@ -53,11 +53,11 @@ class OverwrittenSectors:
             found = [
                 (sector, data)
                 for sector, data in _sectors(reader, state, spans, member)
-                if data != poison(sector, sector + 1)  # else the writer was faster
+                if data != poison(sector, sector + 1)  # The recovery may already have got here.
             ]
         for _, run in groupby(enumerate(found), lambda one: one[1][0] - one[0]):
             sectors, contents = zip(*(one for _, one in run), strict=True)
-            if any(data := b"".join(contents)):  # a blank disk has nothing to lose
+            if any(data := b"".join(contents)):  # Sectors of all zeros are not worth saving.
                 self._write(f"{state.name}.{sectors[0]}.{member.device}", data)
 
     def _write(self, name: str, data: bytes) -> None:
@@ -70,7 +70,7 @@ class OverwrittenSectors:
             file.flush()
             os.fsync(file.fileno())
         unfinished.rename(target)
-        for folder in (self._folder, self._folder.parent):  # before the only other copy goes
+        for folder in (self._folder, self._folder.parent):  # The original will be overwritten.
             sync_dir(folder)
         log.warning(
             "a recovering member's data for unreadable sectors, which may be outdated, is saved "
@@ -82,7 +82,7 @@ class OverwrittenSectors:
 def _sectors(
     reader: DeviceReader, state: ArrayState, spans: Ranges, member: Member
 ) -> Iterator[tuple[int, bytes]]:
-    """Each readable sector of the array that the member holds there, with its content."""
+    """Yield (array sector, data) for each readable sector that the member holds in `spans`."""
     for piece in (piece for span in spans for piece in geometry_of(state).pieces(*span)):
         for copy in (copy for copy in piece.copies if copy.role == member.role):
             shift = member.data_offset_sectors + copy.offset_sectors - piece.lo_sectors

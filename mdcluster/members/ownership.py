@@ -1,8 +1,8 @@
-"""Detection of members that another cluster has adopted. Blocking, and safe in any thread.
+"""Detection of members that another cluster has adopted. Calls block, and are thread-safe.
 
 `--adopt --force` keeps the UUIDs of the array and its devices, so only the cluster UUID in the
-area's header tells the owners apart. A nonce that still matches the device marks a takeover in
-progress: only then may a cluster write to a device with another cluster's header.
+area's header identifies the owner. A cluster may write to a device with another cluster's header
+only while an intact nonce shows that a takeover is in progress.
 """
 
 import errno
@@ -22,11 +22,11 @@ from mdcluster.metadata.errors import MetadataError
 from mdcluster.metadata.scan import header_copies
 
 RECHECK_MS: Final = 250
-"""How long a check covers the embedded driver's writes to a member."""
+"""How long the embedded driver may write to a member after a successful ownership check."""
 
 
 def outdated(name: str) -> Hint:
-    """The hint for an array that another cluster has adopted."""
+    """Return the advice for an array that another cluster has adopted."""
     text = "this cluster's copy of the array is outdated: use the other cluster, and here run "
     return Hint(text, give_up(name))
 
@@ -35,7 +35,7 @@ OUTDATED_HINT: Final = outdated("ARRAY")
 
 
 def other_cluster(seen: Look, cluster_uuid: str | None) -> str:
-    """Name and UUID of the cluster that owns the device, or '' if that is this one or none."""
+    """Return the name and UUID of the other cluster that owns the device, or ''."""
     header = seen.header
     if header is None or cluster_uuid in (None, str(header.cluster_uuid)):
         return ""
@@ -49,24 +49,25 @@ def adopted_reason(path: str, owner: str, hint: str = OUTDATED_HINT) -> Reason:
 
 
 class Ownership:
-    """Checks members against this cluster's UUID. The daemon sets both callbacks at its start.
+    """A check that members still belong to this cluster. The daemon sets both callbacks at start.
 
-    on_refused: `before_write` has refused a write. It is called in the writing thread.
+    `on_refused` is called in the writing thread when `before_write` refuses a write.
     """
 
     def __init__(self) -> None:
         self.cluster_uuid: Callable[[], str | None] = lambda: None
         self.on_refused: Callable[[Identity, str], None] = lambda _identity, _why: None
         self._checked_ms: dict[Identity, int] = {}
-        self._passed: dict[str, tuple[str | None, bytes]] = {}  # by path: for whom, which headers
+        # For each path, the cluster UUID and the digest of the headers that last passed the check.
+        self._passed: dict[str, tuple[str | None, bytes]] = {}
 
     def check(
         self, path: str, identity: Identity | None = None, copies: list[bytes] | None = None
     ) -> None:
-        """Raise AdoptedError if another cluster owns the device. An unreadable one passes.
+        """Raise AdoptedError if another cluster owns the device. An unreadable device passes.
 
-        identity: of the open member; another disk that has taken its path says nothing about it.
-        copies: of its header, if they have just been read.
+        If `identity` is given, a different disk at `path` is ignored. `copies` are header copies
+        that the caller has just read.
         """
         ours = self.cluster_uuid()
         try:
@@ -87,9 +88,9 @@ class Ownership:
             raise AdoptedError(adopted_reason(path, owner))
 
     def before_write(self, path: str, identity: Identity) -> None:
-        """For the embedded driver, whose process may have been frozen since its last write.
+        """Raise OSError if another cluster owns the member.
 
-        Raises OSError if another cluster owns the member.
+        The embedded driver calls this before each write, since its process may have been frozen.
         """
         now_ms = boottime_ms()
         if now_ms - self._checked_ms.get(identity, -RECHECK_MS) < RECHECK_MS:

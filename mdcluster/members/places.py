@@ -1,5 +1,7 @@
-"""Where members were found, for the time after a restart. Looked at first, never believed: a file
-that is lost or wrong costs a search at worst. Blocking."""
+"""The member path cache, which is kept across restarts. Calls block.
+
+Cached paths are scanned first but always verified, so a lost or wrong file costs only a search.
+"""
 
 import json
 import logging
@@ -14,12 +16,12 @@ from mdcluster.files import read_bounded
 log = logging.getLogger(__name__)
 
 PLACES: Final = "members.json"
-"""In the state directory."""
+"""The name of the cache file in the state directory."""
 BYTES_MAX: Final = 1 << 20
 
 
 def load_places(path: Path) -> dict[DeviceId, str]:
-    """Nothing, if there is no such file yet or it cannot be read."""
+    """Return the cached paths, or an empty dict if the file is missing or unreadable."""
     try:
         data = json.loads(read_bounded(path, BYTES_MAX))
         if not isinstance(data, dict) or not all(isinstance(x, str) for x in data.values()):
@@ -33,10 +35,10 @@ def load_places(path: Path) -> dict[DeviceId, str]:
 
 
 def save_places(path: Path, places: Mapping[DeviceId, str]) -> None:
-    """Whole or not at all. Raises OSError."""
+    """Replace the cache file atomically, or raise OSError."""
     new = path.with_suffix(".new")
     with new.open("w", encoding="utf-8") as file:
         file.write(json.dumps(places, indent=1, sort_keys=True) + "\n")
         file.flush()
-        os.fsync(file.fileno())  # or a power cut may leave it empty (xfs)
+        os.fsync(file.fileno())  # Without this, a power cut can leave an empty file on xfs.
     new.replace(path)

@@ -1,16 +1,13 @@
-"""The superblock that stands for a committed state: pure, one direction only.
+"""Construction of md superblocks from a committed state, as pure functions.
 
-Superblocks are for stock mdadm and for a cold start; nothing is decided from them while the
-cluster lives. Three things are worth knowing:
+Superblocks serve stock mdadm and cold starts. A running cluster takes its state from the commits.
 
-* `resync_offset` follows `resync_sectors` alone. While bits of dead lives wait for their pass
-  it stays "in sync": which chunks may differ is in the bitmap slots, and a position would say
-  that everything behind it may.
-* md counts the resync of a raid10 in sectors of the *array* (drivers/md/raid10.c, raid10_run:
-  resync_max_sectors = raid10_size), our positions are sectors of the component: the whole rows
-  below the position are complete, so many array sectors are.
-* numbers given out to members that are gone have the role "faulty": a stock mdadm that meets
-  such a member does not take it for a spare.
+* `resync_offset` depends only on `resync_sectors`. It stays "in sync" while a dead node's dirty
+  chunks await their resync, because an offset would mark everything after it as dirty.
+* md counts a raid10's resync offset in array sectors (drivers/md/raid10.c, raid10_run), while
+  mdcluster's positions are per device. The conversion counts only whole rows.
+* The device numbers of removed members get the role "faulty", so that stock mdadm does not
+  mistake such a disk for a spare.
 """
 
 from dataclasses import replace
@@ -32,7 +29,7 @@ from mdcluster.metadata.superblock import (
 
 
 def uuid_of(text: str, what: str) -> UUID:
-    """The UUID that an id of the core is on disk; MembersError if it is none."""
+    """Parse an ID of the core as a UUID, or raise MembersError."""
     try:
         return UUID(text)
     except ValueError:
@@ -42,10 +39,7 @@ def uuid_of(text: str, what: str) -> UUID:
 def project(
     state: ArrayState, stamp: Stamp, member: Member, now_s: int, *, owned: bool = True
 ) -> Superblock:
-    """The superblock of one member at this commit. owned: a cluster has it, mdadm must not.
-
-    now_s: seconds since the epoch, for utime.
-    """
+    """Build a member's superblock for a commit. `owned` sets the guard bit; `now_s` is utime."""
     made = Superblock(
         set_uuid=uuid_of(state.uuid, "array"),
         set_name=state.set_name or state.name,
@@ -65,7 +59,7 @@ def project(
         dev_roles=_roles(state),
         feature_map=GUARD_BIT if owned else 0,
     )
-    if member.replacement:  # as super_1_sync of drivers/md/md.c
+    if member.replacement:  # The kernel's super_1_sync (drivers/md/md.c) sets the same flag.
         made = replace(made, feature_map=made.feature_map | FEATURE_REPLACEMENT)
     if member.state is MemberState.RECOVERING:
         return made.with_recovery(member.recovery_sectors)
@@ -82,7 +76,7 @@ def _resync_offset_sectors(state: ArrayState) -> int:
 
 
 def _roles(state: ArrayState) -> tuple[int, ...]:
-    """By device number; filled up with spares to whole sectors, as mdadm does (init_super1)."""
+    """Return the roles by device number, padded with spares to whole sectors as mdadm does."""
     roles = [ROLE_FAULTY] * state.next_number
     for member in state.members:
         if member.state is MemberState.FAULTY:

@@ -1,4 +1,4 @@
-"""Is the device at a path the one that is meant? Asked before it is written to. Blocking."""
+"""Verification, before a write, that a path leads to the intended member. Calls block."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -16,24 +16,23 @@ from mdcluster.metadata.superblock import MAGIC, SUPER_OFFSET_BYTES, Superblock
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What stands on a member, as far as it is of this array and device."""
+    """The metadata found on a verified member. Metadata of other arrays or devices is omitted."""
 
     superblock: Superblock | None
     header: Header | None
     has_nonce: bool
     plain: str = ""
-    """Why its plain superblock makes it none of the cluster's ('' if it does not, or is none)."""
+    """Why the member's plain md superblock excludes it from the cluster, or ''."""
     guarded: bool = False
-    """The superblock has the guard bit, or has lost it only to a late write."""
+    """Whether the superblock has the guard bit, or lost it only to a former writer's late write."""
 
 
 def prove(path: str, array: UUID, device: UUID) -> Standing:
-    """WrongDeviceError unless it says of itself that it is this device of this array.
+    """Raise WrongDeviceError unless the disk identifies itself as this device of this array.
 
-    By its superblock; by the header of its area, where a superblock stands that is torn (but
-    not where one of another array or something else stands: the device was given away, and the
-    header is what is left of us); or by the nonce of an operation that is under way, if all else
-    is still what stood there when that was written: it is about to be overwritten.
+    The superblock, or an intact nonce of a claim in progress, is sufficient. The area's header
+    counts only beside a torn superblock. If the superblock was replaced by other data, the disk
+    has been reused and the header is a leftover.
     """
     superblock = read_member(path, with_rings=False).superblock
     with DeviceReader(path) as reader:
@@ -69,9 +68,9 @@ def is_late_release(
 ) -> bool:
     """Whether a frozen writer's --release made the superblock plain after a later --adopt.
 
-    An adoption empties the rings, so only then is every commit in them newer than the superblock.
-    But an adoption that was interrupted after its first commit leaves the same, and its nonce.
-    used_since: the nonce shows that mdadm has written to the device.
+    An adoption empties the rings, so all their commits are then newer than the superblock. An
+    adoption that was interrupted after its first commit looks the same, but also leaves a nonce.
+    `used_since` means that this nonce shows a later write by mdadm, and makes the result False.
     """
     if superblock is None or superblock.guarded or header is None or used_since:
         return False
@@ -82,7 +81,7 @@ def is_late_release(
 
 
 def refuse_newer(problems: Iterable[MetadataError]) -> None:
-    """Raises if a later release wrote the metadata."""
+    """Raise NewerFormatError if a newer version of mdcluster wrote the metadata."""
     for problem in problems:
         if isinstance(problem, NewerFormatError):
             raise problem
@@ -93,7 +92,7 @@ def _is(found_array: UUID, found_device: UUID, array: UUID, device: UUID) -> boo
 
 
 def _looks_like_md(reader: DeviceReader) -> bool:
-    """So does what cannot be read: disks leave such a block where the power fails in a write."""
+    """Whether the superblock has md's magic number or, as after a power cut, is unreadable."""
     try:
         return int.from_bytes(reader.read(SUPER_OFFSET_BYTES, 4), "little") == MAGIC
     except DeviceError:
@@ -101,7 +100,7 @@ def _looks_like_md(reader: DeviceReader) -> bool:
 
 
 def _header(reader: DeviceReader) -> tuple[Header | None, tuple[MetadataError, ...]]:
-    """The newest header that can be read, whatever the superblock says."""
+    """Return the newest readable header and any errors, regardless of the superblock."""
     if reader.size_bytes < layout.AREA_OFFSET_BYTES + layout.HEADER_BYTES * layout.HEADER_COPIES:
         return None, ()
     copies = reader.read_steady(lambda: header_copies(reader, []))

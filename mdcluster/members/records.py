@@ -1,4 +1,4 @@
-"""Commit records in a member's rings, decoded."""
+"""Decoding of the commit records in a member's rings."""
 
 from mdcluster.core.model import ArrayState, Entry
 from mdcluster.core.rules.statecheck import validate
@@ -14,7 +14,7 @@ ENTRY_CODEC = Codec([Entry])
 
 
 def last_commit(member: Member) -> Entry | None:
-    """The newest valid commit of its array on a member that was read with its rings."""
+    """Return the newest valid array commit in the rings of `member`, or None."""
     records = (record for ring in member.rings for record in ring.records_of("array"))
     for record in sorted(records, key=lambda one: one.at, reverse=True):
         try:
@@ -27,7 +27,7 @@ def last_commit(member: Member) -> Entry | None:
 
 
 def read_last_commit(path: str, header: Header) -> Entry | None:
-    """The same from the disk. The header may be another member's, if the disk's own was erased."""
+    """Read a disk's last commit. If its own `header` was erased, pass another member's."""
     try:
         with DeviceReader(path) as reader:
             rings = tuple(

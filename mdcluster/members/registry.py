@@ -1,8 +1,8 @@
-"""Which path leads to which device on this host.
+"""The mapping from device UUIDs to paths on this host.
 
-Device names differ between hosts and change over reboots: a path that somebody named is a
-hint, the device UUID decides. The registry looks at the configured globs and directories and
-at the hints, read-only, many at a time; a device that hangs delays a scan by one deadline, once.
+Device names differ between hosts and across reboots, so a path is only a hint, and the device UUID
+decides. The registry scans the configured globs and directories and the hints, read-only and in
+parallel. A hung device delays only one scan, by one deadline.
 """
 
 import asyncio
@@ -23,14 +23,14 @@ from mdcluster.workers import AccessLateError, Workers
 
 @dataclass(frozen=True, slots=True)
 class Owned:
-    """A member on this host, and the array and cluster that own it, as it says."""
+    """A member found on this host, with the array and cluster that its metadata names."""
 
     device: DeviceId
     array: ArrayId
     array_name: str
     cluster: str
     cluster_uuid: str
-    other_cluster: str = ""  # as in Look
+    other_cluster: str = ""  # the cluster that owns the member, if that is not this cluster
 
 
 LOOKS_AT_ONCE = 16
@@ -41,10 +41,11 @@ log = logging.getLogger(__name__)
 
 
 class Registry:
-    """Paths by device UUID. patterns: Settings.driver.members. For one event loop.
+    """The paths of this host's devices, by device UUID. Use it from a single event loop.
 
-    in_use: the members that md has open here. A copy of one never passes for it, also while it
-    cannot be read, or after it is gone. places: the file that remembers paths over restarts.
+    `patterns` is the `[driver] members` setting, and `places` is the path cache file. `in_use`
+    returns the members that md has open. A clone is never mistaken for such a member, even if
+    the original is unreadable or gone.
     """
 
     def __init__(
@@ -64,43 +65,42 @@ class Registry:
         self._identities: dict[DeviceId, Identity] = {}
         self._owned: tuple[Owned, ...] = ()
         self.returned: frozenset[DeviceId] = frozenset()
-        """Open members that the latest scan saw only as other devices."""
+        """Members that md has open, but that the latest scan found only as different devices."""
         self.absent: set[DeviceId] = set()
-        """Devices that had a path, and that no scan has seen since."""
+        """Devices that once had a path, but that the latest scan did not find."""
         self._hints = {} if places is None else load_places(places)
         self._kept = dict(self._hints)
         self._scanned_at_ms: float | None = None
         self.after_look: Callable[[Look], Awaitable[Look | None]] | None = None
-        """May amend a look, or return None to have the device read again."""
+        """A hook that may amend a scan result, or return None to have the device read again."""
         self.annotate: Callable[[Look], Look] = lambda seen: seen
-        """Adds to each look what only the cluster's state can tell."""
+        """A hook that adds information from the cluster's state to each scan result."""
         self._scans_begun = 0
         self._last_scan: tuple[int, tuple[Look, ...]] = (0, ())
-        self._skipped: dict[DeviceId, Identity] = {}  # by the last scan
+        self._skipped: dict[DeviceId, Identity] = {}  # open members that the last scan did not read
         self._turn = asyncio.Lock()
-        self._wanted: set[DeviceId] = set()  # by all who wait for the next scan
+        self._wanted: set[DeviceId] = set()  # devices that callers need the next scan to cover
         self._saving = asyncio.Lock()
         self._looking = asyncio.Semaphore(LOOKS_AT_ONCE)
 
     def path_of(self, device: DeviceId) -> str | None:
-        """Where the device was seen last."""
+        """Return the path at which the device was last seen, or None."""
         return self._paths.get(device)
 
     @property
     def paths(self) -> dict[DeviceId, str]:
-        """All that is known, for views."""
         return dict(self._paths)
 
     @property
     def former_paths(self) -> dict[DeviceId, str]:
-        """Of those that are not to be found now: where they were, if no other one is there."""
+        """The last known paths of missing devices, except paths that other devices now have."""
         taken = {*self._paths.values()}
         gone = self._kept.keys() - self._paths.keys()
         return {device: self._kept[device] for device in gone if self._kept[device] not in taken}
 
     @property
     def numbers(self) -> dict[DeviceId, tuple[int, int]]:
-        """Major and minor of those that are block devices, for views."""
+        """The (major, minor) numbers of the known block devices."""
         return {
             device: (os.major(number), os.minor(number))
             for device, (folder, number) in self._identities.items()
@@ -109,11 +109,11 @@ class Registry:
 
     @property
     def owned(self) -> tuple[Owned, ...]:
-        """Of all members with the guard bit that the latest scan has seen."""
+        """The members with the guard bit that the latest scan found."""
         return self._owned
 
     def remember(self, device: DeviceId, path: str, identity: Identity | None = None) -> None:
-        """This path was proved to lead to the device."""
+        """Record a path that has been verified to lead to the device."""
         if len(self._paths) >= REMEMBERED_MAX and device not in self._paths:
             self._make_room()
         self._paths[device] = path
@@ -122,27 +122,27 @@ class Registry:
             self._identities[device] = identity
 
     def hint(self, device: DeviceId, path: str) -> None:
-        """Somebody says so: looked at first, never believed."""
+        """Record an unverified path, which later scans try first."""
         if len(self._hints) >= REMEMBERED_MAX and device not in self._hints:
             del self._hints[next(iter(self._hints))]
         self._hints[device] = path
 
     def _make_room(self) -> None:
-        """Thousands may have come and gone; who is still here is found again when it is needed."""
+        """Forget devices that are not in use, up to half of the table. A scan finds them again."""
         in_use = self._in_use()
         idle = (device for device in self._paths if device not in in_use)
         for device in tuple(islice(idle, REMEMBERED_MAX // 2)):
             self.forget(device)
 
     def forget(self, device: DeviceId) -> None:
-        """The path turned out to lead elsewhere."""
+        """Drop the device's path, so that the next `find` scans for the device."""
         self._paths.pop(device, None)
         self._identities.pop(device, None)
 
     async def keep_places(self) -> None:
-        """Where members are, or were last, for after a restart."""
+        """Save the members' paths to the cache file if they have changed."""
         if not self._paths.items() <= self._kept.items():
-            async with self._saving:  # else each array of a joining node would write the file
+            async with self._saving:  # A node that joins many arrays then writes the file once.
                 await self._save_places()
 
     async def _save_places(self) -> None:
@@ -160,7 +160,7 @@ class Registry:
             )
 
     async def look(self, path: str, *, probe: bool = True) -> Look:
-        """Read one device. Raises nothing."""
+        """Scan one device. Errors are returned in `Look.problem` rather than raised."""
         seen = await self._read(path, probe)
         if self.after_look is None:
             return seen
@@ -175,17 +175,17 @@ class Registry:
                 return Look(path, problem=str(error))
 
     async def look_all(self, paths: Iterable[str], *, probe: bool = True) -> tuple[Look, ...]:
-        """Several devices at the same time, in the order given."""
+        """Scan several devices concurrently, and return the results in the same order."""
         return tuple(await asyncio.gather(*(self.look(path, probe=probe) for path in paths)))
 
     async def scan(
         self, hints: Iterable[str] = (), *, only: Collection[DeviceId] | None = None
     ) -> tuple[Look, ...]:
-        """Look at everything now; what was seen is remembered. Scans come one after the other.
+        """Scan all candidate devices and record their paths. Only one scan runs at a time.
 
-        Callers share a scan that began after they asked: a node joins all its arrays at once.
-        only: the devices that the caller looks for. Members that md has open as other devices are
-        not read then, since they can be neither these nor copies of these.
+        Callers share a scan that started after they called, since a node joins all arrays at once.
+        `only` names the wanted devices. Other members that md has open are then skipped, because
+        they can be neither these devices nor clones of them.
         """
         hints, asked = tuple(hints), self._scans_begun
         self._wanted.update(only or ())
@@ -206,7 +206,7 @@ class Registry:
                     _SCAN_KEY, self._deadline_ms, lambda: candidates(self._patterns, named, skip)
                 )
             except AccessLateError:
-                paths = tuple(dict.fromkeys(named))  # a hanging directory hides no known device
+                paths = tuple(dict.fromkeys(named))  # A directory hangs, so scan the known paths.
             looks = await self.look_all(paths, probe=False)
             self._scanned_at_ms = _now_ms()
             self._learn(looks)
@@ -216,7 +216,7 @@ class Registry:
     def _open_besides(
         self, devices: Collection[DeviceId], paths: Collection[str]
     ) -> dict[DeviceId, Identity]:
-        """The other members that md has open, as far as their paths are known."""
+        """Return the open members with a known path, except the given `devices` and `paths`."""
         return {
             device: identity
             for device, identity in self._in_use().items()
@@ -241,7 +241,7 @@ class Registry:
             if all(one.identity != in_use[device] for one in seen[device])
         )
         for device, same in seen.items():
-            # Copies: the device that was known before goes on; if none was, none is believed.
+            # Among clones, trust only the disk that is open or was already known, or else none.
             if device in in_use:
                 right = [one for one in same if one.identity == in_use[device]]
             else:
@@ -256,9 +256,9 @@ class Registry:
         return one.path == self._paths.get(device) if known is None else one.identity == known
 
     async def find(self, device: DeviceId) -> str:
-        """Its path, after a new scan if it is not known; MembersError if it is not to be found.
+        """Return the device's path, scanning if it is unknown. Raise MembersError if not found.
 
-        Devices that are not there cost one scan per RESCAN_MIN_MS, however often asked for.
+        Missing devices cause at most one scan per `RESCAN_MIN_MS`.
         """
         if device not in self._paths:
             await self.refresh()
@@ -271,7 +271,7 @@ class Registry:
         return path
 
     async def refresh(self) -> None:
-        """Scan, unless that was just done."""
+        """Scan, unless the last scan ended less than `RESCAN_MIN_MS` ago."""
         last = self._scanned_at_ms
         if last is None or _now_ms() - last >= RESCAN_MIN_MS:
             await self.scan()

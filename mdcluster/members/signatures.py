@@ -1,6 +1,7 @@
-"""Detect other data on a disk before it is overwritten: libblkid, plus what it misses. Blocking.
+"""Detection of other software's data on a disk, by libblkid and some extra magic numbers.
 
-The library is called directly because blkid(8) and wipefs(8) report a failed probe as "nothing".
+The library is called directly because blkid(8) and wipefs(8) report a failed probe as an empty
+disk. All calls block.
 """
 
 import ctypes
@@ -15,11 +16,11 @@ from mdcluster.metadata.device import DeviceReader
 LIBRARY = "libblkid.so.1"
 _SUBLKS_TYPE, _SUBLKS_USAGE, _SUBLKS_MAGIC, _SUBLKS_BADCSUM = 1 << 5, 1 << 7, 1 << 9, 1 << 10
 _PARTS_FORCE_GPT, _PARTS_MAGIC = 1 << 1, 1 << 3
-_FOUND_MAX: Final = 256  # ZFS has up to 128 in each of its labels
+_FOUND_MAX: Final = 256  # ZFS alone has up to 128 signatures in each of its labels.
 _TAIL_BYTES: Final = 1 << 20
 
 _QUORUM_MAGIC: Final = b"MDCLQDSK"
-_QUORUM_ID: Final = slice(48, 64)  # docs/internals/FORMAT.md
+_QUORUM_ID: Final = slice(48, 64)  # the witness UUID's bytes; see docs/internals/FORMAT.md
 
 _NAMES: Final = {
     "LVM2_member": "an LVM physical volume",
@@ -33,13 +34,13 @@ _NAMES: Final = {
     "bcache": "a bcache or bcachefs device",
     "ocfs2": "an ocfs2 file system",
     "swap": "swap space",
-    **dict.fromkeys(("ext2", "ext3", "ext4"), "an ext2fs file system"),  # as mdadm calls them
+    **dict.fromkeys(("ext2", "ext3", "ext4"), "an ext2fs file system"),  # mdadm's wording
 }
 _MAGICS: Final = (
-    # Unknown to libblkid.
+    # libblkid does not know these two formats.
     ("an SBD header", 0, b"SBD_SBD_"),
     ("an mdcluster quorum disk", 0, _QUORUM_MAGIC),
-    # libblkid ignores these when other fields are damaged, though they may still be repaired.
+    # libblkid ignores the following formats if they are damaged, although they may be repairable.
     ("an xfs file system", 0, b"XFSB"),
     ("an LVM physical volume", 512, b"LABELONE"),
     ("a partition table (GPT)", 512, b"EFI PART"),
@@ -56,7 +57,7 @@ _MAGICS_BYTES: Final = 68 * 1024
 
 
 class Signature(NamedTuple):
-    kind: str  # libblkid's type
+    kind: str  # libblkid's name for the format, such as "xfs" or "gpt"
     words: str
     offset_bytes: int
     length_bytes: int
@@ -64,7 +65,7 @@ class Signature(NamedTuple):
 
 
 def tail_signature_bytes(device: DeviceReader) -> int | None:
-    """Offset of the first signature in the last MiB of the disk, such as a backup GPT."""
+    """Return the offset of the first signature in the disk's last MiB, such as a backup GPT."""
     try:
         offsets = [one.offset_bytes for one in locate(device.path)]
     except OSError:
@@ -74,36 +75,36 @@ def tail_signature_bytes(device: DeviceReader) -> int | None:
 
 
 def contents(device: DeviceReader) -> str:
-    """Words to follow "appears to contain"; '' only if the probe succeeded and found nothing."""
+    """Describe the data on the disk. Return '' only if the probe succeeded and found nothing."""
     head = device.read(0, min(device.size_bytes, _MAGICS_BYTES))
     own = next((what for what, at, magic in _MAGICS if head.startswith(magic, at)), "")
     try:
         found = probe(device.path)
         if "gpt" in found:
-            found.pop("PMBR", None)  # a part of it
+            found.pop("PMBR", None)  # The protective MBR is part of the GPT.
         return " and ".join(found.values()) or own
     except OSError as error:
         return own or f"unknown data (the signature check failed: {error.strerror or error})"
 
 
 def witness_id(device: DeviceReader) -> str:
-    """The ID of a quorum disk; '' for any other device."""
+    """Return the witness ID of a quorum disk, or '' for any other device."""
     head = device.read(0, _QUORUM_ID.stop) if device.size_bytes >= _QUORUM_ID.stop else b""
     return str(UUID(bytes=head[_QUORUM_ID])) if head.startswith(_QUORUM_MAGIC) else ""
 
 
 def probe(path: str) -> dict[str, str]:
-    """libblkid's type of each signature found, with words for people. Raises OSError."""
+    """Map the libblkid type of each signature found to a description, or raise OSError."""
     return {one.kind: one.words for one in locate(path)}
 
 
 def locate(path: str) -> list[Signature]:
-    """All signatures, with their backup copies. Raises OSError."""
+    """Return all signatures on the disk, including backup copies, or raise OSError."""
     blkid = _load(LIBRARY)
     with ExitStack() as stack:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         stack.callback(os.close, fd)
-        # libblkid reads through the page cache, and another host may have written since.
+        # libblkid reads through the page cache, which misses other hosts' writes, so drop it.
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
         handle = ctypes.c_void_p(blkid.blkid_new_probe())
         stack.callback(blkid.blkid_free_probe, handle)
@@ -133,7 +134,7 @@ def locate(path: str) -> list[Signature]:
             place = int(value(f"{magic}_OFFSET")[0] or 0), value(magic)[1]
             words = f"a partition table ({table})" if table else words
             found.append(Signature(kind, words, *place, is_table=bool(table)))
-            # With this copy hidden, the same prober finds the next one.
+            # Hide this signature and repeat the same prober, to find any backup copy.
             if place[1] and not blkid.blkid_probe_hide_range(handle, *map(ctypes.c_uint64, place)):
                 blkid.blkid_probe_step_back(handle)
         return found

@@ -1,7 +1,7 @@
-"""Where bitmap slots lie, and how they are zeroed. Blocking.
+"""Locating, importing and zeroing bitmap slots, with blocking I/O.
 
-All members of an array have the same area; the offsets follow from the committed state alone, so
-that nobody has to read a member to know them.
+All members of an array have the same area layout. It follows from the committed state alone, so
+no member has to be read to find a slot.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ from mdcluster.metadata.superblock import BLOCK, SECTOR, Superblock
 
 
 def area_layout(state: ArrayState) -> AreaLayout:
-    """The area that each member has before its data; MembersError if it does not fit."""
+    """Return the layout of the members' cluster area. Raise MembersError if it does not fit."""
     data_start_bytes = min(m.data_offset_sectors for m in state.members) * SECTOR
     try:
         area = area_with(state.slot_count, state.slot_pages * BLOCK)
@@ -36,7 +36,7 @@ def area_layout(state: ArrayState) -> AreaLayout:
 
 
 def slot_offset_sectors(state: ArrayState, index: int) -> int:
-    """Where slot `index` begins on each member, for the driver; MembersError if it has none."""
+    """Return the member sector where slot `index` starts. Raise MembersError for a bad index."""
     area = area_layout(state)
     if not 0 <= index < area.slot_count:
         raise MembersError(
@@ -49,14 +49,14 @@ def slot_offset_sectors(state: ArrayState, index: int) -> int:
 def import_node_bits(
     path: str, state: ArrayState, member: Member, superblock: Superblock, gated: DeviceWriter
 ) -> None:
-    """Copy md-cluster's dirty bits into their slot.
+    """Copy md-cluster's dirty bits into `IMPORTED_SLOT`.
 
-    This comes before md-cluster's superblock is replaced, so a later writer can repeat it.
+    This must run before md-cluster's superblock is replaced, so that a later writer can repeat it.
     """
     if IMPORTED_SLOT not in state.slots or not clustered.is_clustered(superblock):
         return
     if member not in state.in_sync:
-        return  # mdadm fills a spare's bitmap with ones
+        return  # A spare's bitmap is meaningless, because mdadm fills it with ones.
     with DeviceReader(path) as reader:
         extents = clustered.dirty_extents(reader, superblock)
     area, size_sectors = area_layout(state), array_size_sectors(state)
@@ -67,14 +67,11 @@ def import_node_bits(
 def zero_slot(
     path: str, state: ArrayState, member: Member, index: int, check: Callable[[], None]
 ) -> None:
-    """Zero one slot of one member, durable on return.
-
-    Raises WrongDeviceError, MetadataError, or as `check` does.
-    """
+    """Durably zero a slot on one member. Raise WrongDeviceError or MetadataError on failure."""
     prove(path, uuid_of(state.uuid, "array"), uuid_of(member.device, "device"))
     area = area_layout(state)
     at_bytes = slot_offset_sectors(state, index) * SECTOR
-    with DeviceReader(path) as reader, suppress(DeviceError):  # what cannot be read is written
+    with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is rewritten.
         if not any(reader.read(at_bytes, area.slot_bytes)):
             return
     with DeviceWriter(path, check) as writer:

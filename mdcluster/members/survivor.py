@@ -1,7 +1,7 @@
-"""The members' part in --continue-without: of two nodes, only the up-to-date one may go on alone.
+"""On-disk marks for --continue-without, which let only the up-to-date node continue alone.
 
-Before it does, a node leaves a mark in its own ring on each member: a record of the cluster lane
-with the next term and sequence number 0. The other node is refused until it catches up. Blocking.
+A node first writes a mark to its own ring on each member: a cluster-lane record with the next term
+and sequence number 0. The other node is then refused until it has caught up. All calls block.
 """
 
 from collections.abc import Mapping
@@ -26,7 +26,7 @@ def _read(path: str) -> Member:
 
 
 def shows_newer(path: str, entries: Mapping[str, Entry], me: NodeId) -> bool:
-    """Whether the member has a commit, or another node's mark, that `entries` lack."""
+    """Whether the member holds a commit, or another node's mark, that is newer than `entries`."""
     member, own = _read(path), uuid_of(me, "node")
     records = (record for ring in member.rings for record in ring.records_of("cluster"))
     newest = Stamp(*max([member.newest_at, *(r.at for r in records if r.node_uuid != own)]))

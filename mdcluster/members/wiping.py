@@ -1,8 +1,8 @@
-"""Erases the signatures of other software from a disk that becomes a member. Blocking.
+"""Erasure of other software's signatures from a disk that becomes a member. Calls block.
 
-Firmware restores a GPT from its backup at the end of the disk, and so overwrites the superblock.
-What could be the array's own data is never erased. A partition table cannot be: libblkid accepts
-a GPT header only at the disk sector that the header names.
+Firmware may restore a GPT from its backup at the end of the disk, and so overwrite the superblock.
+Signatures that could be part of the array's data are never erased. A partition table is never such
+data, because libblkid accepts a GPT header only at the disk sector that the header names.
 """
 
 from collections.abc import Sequence
@@ -20,12 +20,12 @@ from mdcluster.metadata.superblock import SECTOR, SUPER_OFFSET_BYTES
 def wipe_behind_area(
     state: ArrayState, member: Member, standing: Standing, gated: DeviceWriter
 ) -> bool:
-    """Returns whether the start of the disk has to be wiped too.
+    """Erase signatures after the cluster area, and return whether the disk's start needs wiping.
 
-    That waits for `wiped_start`: until the superblock is there, those bytes validate the nonce.
+    The start validates the nonce, so `wiped_start` erases it in the superblock's own write.
     """
     found: Sequence[Signature] = ()
-    with suppress(OSError):  # the user has confirmed a disk that could not be probed
+    with suppress(OSError):  # The user has already confirmed a disk that could not be probed.
         found = locate(gated.path)
     has_md = any(one.offset_bytes == SUPER_OFFSET_BYTES for one in found)
     was_member = has_md or standing.header is not None
@@ -43,7 +43,7 @@ def wipe_behind_area(
 
 
 def wiped_start(superblock: bytes) -> bytes:
-    """All that precedes the nonce, for a single write at byte 0."""
+    """Return the bytes before the nonce, zeroed except for the superblock, to write at once."""
     return (bytes(SUPER_OFFSET_BYTES) + superblock).ljust(NONCE_OFFSET_BYTES, b"\0")
 
 
