@@ -1,4 +1,4 @@
-"""The driver for the kernel's md."""
+"""The driver for the kernel's md. Most synchronous functions in this package can block."""
 
 from mdcluster.aliases import forward_to
 

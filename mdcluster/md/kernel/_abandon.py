@@ -1,8 +1,8 @@
-"""Fails all I/O of this host's arrays, from sysfs alone, so that the host can shut down. Blocking.
+"""Failing all I/O of this host's arrays without a daemon, so that the host can shut down.
 
-md acknowledges a write that only one member has taken. So the caller must first end every program
-that could pass an acknowledgement on, and the daemon. The bitmaps stay as they are, and the other
-nodes resync as after a crash.
+md acknowledges a write that has reached only one member. The caller must therefore first end the
+daemon, and every program that could pass an acknowledgement on. The bitmaps stay as they are, and
+the other nodes resync as they would after a crash.
 """
 
 import threading
@@ -29,7 +29,7 @@ def _gate(device: Path) -> GateDevice:
 
 
 def holds_io(array: ArrayDir) -> bool:
-    """Whether some request to the array would have to wait for the daemon."""
+    """Return whether a request to the array might have to wait for the daemon."""
     if array.state in ("clear", "inactive"):
         return False
     lo, hi = array.suspended_sectors
@@ -43,26 +43,26 @@ def holds_io(array: ArrayDir) -> bool:
 
 
 class Abandonment:
-    """Call `advance` repeatedly. Each step has a thread, since one may wait for a later one."""
+    """A forced failure of all I/O. The steps run in threads, since they may wait for each other."""
 
     def __init__(self, arrays: tuple[ArrayDir, ...]) -> None:
         self._arrays = arrays
         self._steps: dict[tuple[Path, str], threading.Thread] = {}
         gates = []
         for array in arrays:
-            with suppress(DriverError):  # it has just been stopped
+            with suppress(DriverError):  # The array has just been stopped.
                 gates += gates_of(array)
-        # A write that is released below must find every gate closed.
+        # Close all error gates before failing any I/O, so that no unblocked write reaches a disk.
         for step in (GateDevice.close, GateDevice.fail_io, GateDevice.drop_parked):
             for gate in gates:
                 with suppress(DriverError):
                     step(gate)
 
     def advance(self) -> bool:
-        """Whether no write of this host can reach a member any more."""
+        """Start the steps that are due. Return True once no local write can reach a member."""
         done = True
         for array in self._arrays:
-            with suppress(DriverError):  # it has just been stopped
+            with suppress(DriverError):  # The array has just been stopped.
                 done &= self._advance(array)
         return done
 
@@ -91,7 +91,7 @@ class Abandonment:
 
 def _fail(array: ArrayDir, member: MemberDir) -> None:
     array.write("fail_last_dev", 1)
-    with suppress(DriverError):  # md answers EBUSY for the last member, and fails it
+    with suppress(DriverError):  # md returns EBUSY for the last member, but still fails it.
         member.write("state", "faulty")
     if "faulty" in member.flags:
         member.write("state", "-write_error")

@@ -1,11 +1,11 @@
-"""Makes the calls of `_syscalls.py` in a helper process. Blocking.
+"""The daemon's side of the helper process, which makes the calls in `_syscalls.py`.
 
-A process that sleeps on an array cannot exit, and only a daemon can release the I/O that it waits
-for. Even `close` sleeps while `sync` waits for the array. So the daemon, which holds the state
-directory, the ports and the watchdog, never opens an array or writes one of its attributes. Its
-helper does, and may linger until the next daemon has released the I/O.
+A process that sleeps on an array cannot exit, and only a daemon can unblock the I/O that it waits
+for. Even close(2) sleeps while sync(2) waits for the array. The daemon owns the state directory,
+the ports and the watchdog, so it never opens an array or writes an array's attribute. The helper
+does both, and may linger until the next daemon has unblocked the I/O.
 
-Without a running helper, as in the self-test, the calling thread makes the call.
+If no helper is running, as in the self-test, the calling thread makes the call.
 """
 
 import errno
@@ -30,7 +30,7 @@ EXIT_S: Final = 1.0
 
 
 class HelperLostError(RuntimeError):
-    """The outcome of its calls is unknown, so the daemon has to start again."""
+    """The helper has died. The outcome of its calls is unknown, so the daemon must restart."""
 
     def __init__(self) -> None:
         super().__init__("the helper process for md has ended")
@@ -51,7 +51,7 @@ class _Helper:
         threading.Thread(target=self._watch, name="md helper", daemon=True).start()
 
     def _watch(self) -> None:
-        """The daemon ends when an exception ends one of its threads."""
+        """Raise in this thread if the helper dies. The uncaught exception ends the daemon."""
         with self._control:
             self._control.recv(1)
         if not self._stopping:
@@ -103,8 +103,11 @@ _helpers: list[_Helper] = []
 
 @contextmanager
 def running() -> Iterator[None]:
-    """For the main thread of a process that exits afterwards: the helper dies with the thread that
-    started it, and later calls fail instead of sleeping in this process."""
+    """Run the helper process while this context is open.
+
+    Call this from the main thread, because the helper dies with the thread that started it. Later
+    calls fail instead of sleeping in this process, so the process should exit afterwards.
+    """
     _helpers[:] = [helper := _Helper()]
     try:
         yield
@@ -113,12 +116,12 @@ def running() -> Iterator[None]:
 
 
 def call(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """function: one of `_syscalls.py`. Raises its OSError."""
+    """Run a function of `_syscalls.py`, in the helper if there is one. Its OSError propagates."""
     if not _helpers:
         return function(*arguments)
     return cast("T", _helpers[0].call(function.__name__, *arguments))
 
 
 def own_pids() -> set[int]:
-    """The processes that have arrays open on the daemon's behalf."""
+    """Return the IDs of the daemon and its helper, which keep arrays open."""
     return {os.getpid(), *(helper.process.pid for helper in _helpers)}

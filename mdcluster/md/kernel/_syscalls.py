@@ -23,7 +23,7 @@ _STACK_BYTES: Final = 256 * 1024
 
 
 class _File:
-    """Its descriptor is closed when the last call that uses it has returned."""
+    """A file descriptor that is closed only after the last call that uses it has returned."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -46,7 +46,7 @@ def write(path: str, data: bytes) -> None:
 
 
 def claim(path: str) -> None:
-    """Raises EBUSY if the device is mounted, or claimed in another way."""
+    """Raise OSError (EBUSY) if the device is mounted or otherwise open exclusively."""
     os.close(os.open(path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
 
 
@@ -95,9 +95,9 @@ def _serve(channel: socket.socket) -> None:
 
 
 def _main(control: socket.socket, daemon_pid: int) -> None:
-    """Each message on `control` brings a channel, which gets its own thread."""
+    """Receive sockets from the daemon over `control`, and serve each in its own thread."""
     libc = ctypes.CDLL(None)
-    # A request of a dead daemon must not be carried out under its successor.
+    # Die with the daemon, so that none of its requests runs after the next daemon has started.
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     libc.mlockall(_MCL_ALL)
     threading.stack_size(_STACK_BYTES)

@@ -1,7 +1,8 @@
-"""Admission of writes to a kernel array: the answer to md's write-pending. Blocking.
+"""Admission of writes to a kernel array while md is in the state write-pending.
 
-``active`` unblocks every write that md holds. So it is written under `answering`, and only while
-`activated`, which whoever fails a member clears first.
+Writing "active" to `array_state` unblocks every blocked write, including failed writes. The driver
+therefore does so under the lock `answering`, and only while `activated` is set. `Failures.fail`
+clears that flag under the same lock before it fails a member.
 """
 
 import threading
@@ -15,7 +16,7 @@ from mdcluster.md.kernel.table import MemberTable
 
 
 class PendingError(DriverError):
-    """md would wait for writes that are held by a failure, or until the array is activated."""
+    """The step would make md wait for writes that a failure or a missing activation blocks."""
 
 
 @dataclass(eq=False)
@@ -26,29 +27,29 @@ class Admission:
     activated: bool = False
     answering: threading.Lock = field(default_factory=threading.Lock)
     releasing: threading.Lock = field(default_factory=threading.Lock)
-    """Held while a gate is released ahead of `fail`, which blocks the member for a moment."""
+    """Locked while an error gate is released ahead of `fail`, as md briefly blocks the member."""
     _postponed: dict[str, Callable[[], None]] = field(default_factory=dict)
 
     @property
     def why_writes_wait(self) -> str:
-        """Why md lets nobody write although nothing has failed, in words ('' if it does)."""
+        """The reason why md blocks all writes although no member has failed, or ''."""
         waits = not self.activated and self.md.dir.exists() and self.md.write_pending
         return "writes wait until the array is activated" if waits else ""
 
     def activate(self) -> None:
-        """Admit writes, and release the held ones, unless a failure is (again) pending."""
+        """Admit new writes and unblock waiting writes, unless a member failure is pending."""
         with self.answering:
             if self.md.read_only or self.table.held_by_failure():
                 return
             self.activated = True
-            # A write at a gate may be one that only a failed mirror has; the responder goes on.
+            # During an outage only the failed mirror may have a write. `Watch` admits writes later.
             if not (self.table.just_failed and self.table.in_outage):
                 self._admit()
         for name, step in list(self._postponed.items()):
             self.run_or_postpone(name, step)
 
     def _admit(self) -> None:
-        """From now on the members that have just failed are out of date."""
+        """Unblock all writes. The members that have just failed are out of date from now on."""
         if self.table.just_failed:
             self.table.just_failed = ()
             self.record.save()
@@ -58,20 +59,21 @@ class Admission:
             self.md.dir.write("array_state", "active")
 
     def answer_write_pending(self) -> None:
-        """The same for a write-pending that came by itself: if it was activated before."""
+        """End a write-pending state that md entered by itself, if the array was activated."""
         with self.answering:
             waits = self.activated and not self.md.shut and self.md.write_pending
             if waits and not self.table.held_by_failure():
                 self._admit()
 
     def answer_while_suspended(self) -> None:
-        """While all writes are held outside of md, and none is within: this lets none go."""
+        """End write-pending while all writes are suspended and drained, which unblocks no write."""
         with self.answering:
             if self.md.write_pending and not self.table.held_by_failure():
                 self.md.dir.write("array_state", "active")
 
     def run_or_postpone(self, name: str, step: Callable[[], None]) -> None:
-        """Now, or by `activate` if it raises PendingError. Of each name only the last one."""
+        """Run `step` now. If it raises PendingError, `activate` runs it again later. A newer step
+        with the same `name` replaces a postponed step."""
         try:
             step()
         except PendingError:

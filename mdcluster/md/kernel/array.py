@@ -1,15 +1,13 @@
-"""The life of an array in the kernel's md, with metadata that we manage: set up, run, stopped, or
-taken over while it runs. Blocking.
+"""The life cycle of a kernel array: assembly, start, stop, and takeover from an earlier daemon.
 
-Each method is called in a thread that may be lost (see :mod:`mdcluster.workers`), those of one
-array one after the other, but for `suspend`. The recipes were tried on Linux 6.1 and 6.12
-(docs/reference/KERNEL.md). Rules of this file:
+The methods run in worker threads that may hang, and `driver.py` says which of them can overlap.
+docs/reference/KERNEL.md describes md's behaviour.
 
-* metadata is ``external:mdcluster``: the kernel writes no superblock, and holds what must wait;
-* readonly -> frozen -> active is the only way to start without a resync; it stays frozen but while
-  a sync that was asked for runs (:mod:`mdcluster.md.kernel.sync`);
-* since Linux 6.18 md takes a bitmap only from an array that runs, and is not frozen: then all its
-  writes are held, and nothing is attached yet that md could copy to.
+* The metadata type is "external:mdcluster", so md writes no superblock and blocks failed writes.
+* The order readonly, frozen, active is the only way to start without a resync. The array then stays
+  frozen, except during a sync that the cluster has requested (`sync.py`).
+* Since Linux 6.18, md accepts a bitmap only for a running array that is not frozen. During that
+  step all writes are suspended, and no member that md could recover is attached.
 """
 
 import errno
@@ -59,29 +57,29 @@ T = TypeVar("T")
 
 KIND: Final = "mdcluster"
 NAME_MAX: Final = 31
-"""DISK_NAME_LEN of include/linux/blkdev.h, less its end."""
+"""The longest device name: DISK_NAME_LEN of include/linux/blkdev.h, minus the final NUL."""
 
 SPEED_KIB: Final = 10_000_000
-"""md's own throttle sleeps while ranges are held: the pace is that of the windows."""
+"""A sync speed that disables md's throttle, which would sleep while ranges are suspended."""
 PROBED_S: Final = 3.0
-"""How long a program that only looks at an array may have it open when it is to be stopped."""
+"""How long a stop waits for a program, such as udev, that has the array open only to probe it."""
 PROBED_TRY_S: Final = 0.2
-"""Each attempt is a line in the kernel's log."""
+"""The pause between attempts to stop an open array. The kernel logs each attempt."""
 STOPPING_S: Final = 1.0
 """A stop that takes this long has found the array unused, and is waiting for a member."""
 
 
 class KernelArray:
-    """An array from `assemble` or `inherit` to `stop`, and its parts; each uses only earlier ones.
+    """One kernel array, composed of parts. Each part uses only the parts that are created earlier.
 
-    kernel_name: of one that runs. notes_dir: for the daemon that takes it over. root, dev: where
-    sysfs and the device nodes are. gates: None to attach members without error gates.
+    `kernel_name` names an array that is already running. `notes_dir` stores the notes for the next
+    daemon. `root` is sysfs, and `dev` has the device nodes. `gates=None` disables error gates.
     """
 
     _bitmap_due = False
-    """Whether md takes one when it runs, and not before."""
+    """Whether the bitmap must be added after the array has started (since Linux 6.18)."""
     _due: tuple[tuple[Member, str], ...] = ()
-    """What is attached behind that, with their paths."""
+    """The members, with their paths, that are attached only after the bitmap has been added."""
 
     def __init__(
         self,
@@ -112,12 +110,13 @@ class KernelArray:
         )
         self.shape = Shape(md, table, record, admission, ranges, freezer, reads, bitmap, roles)
         self.link = NameLink(md)
-        self.settled = True  # else what an earlier process left running is not held, or copies
+        # After `inherit`, this is False until `settle` has suspended writes and stopped the sync.
+        self.settled = True
 
-    # --- set up --------------------------------------------------------------------------------
+    # --- start and stop ------------------------------------------------------------------------
 
     def assemble(self, paths: Mapping[DeviceId, str], slot_offset_sectors: int) -> None:
-        """Configured, not running. Whatever fails, nothing is left of it."""
+        """Create and configure the array without starting it. Remove it again on DriverError."""
         self._check_name()
         self._create()
         try:
@@ -149,8 +148,8 @@ class KernelArray:
             )
 
     def _create(self) -> None:
-        """Under the first name that no other array has. Beside one of ours that runs already there
-        is none: it may be this very array."""
+        """Create the md device under its first free name. Raise DriverError if a cluster array has
+        any of the names, because that could be this array."""
         places = [ArrayDir(name, self.md.root) for name in kernel_names(self.md.name)]
         taken = [place for place in places if not _is_free(place)]
         free = [place for place in places if place not in taken]
@@ -168,7 +167,7 @@ class KernelArray:
         self._clear()
         try:
             write_attribute(self._parameters / "new_array", self.md.dir.name)
-        except AttributeFault as error:  # newer kernels keep an empty array under its name
+        except AttributeFault as error:  # Newer kernels keep a stopped array under its name.
             if error.errno != errno.EEXIST or not _is_free(self.md.dir):
                 raise
 
@@ -181,16 +180,16 @@ class KernelArray:
         put("metadata_version", f"external:{KIND}")
         wants_head = not self.md.read_only and not (self.md.dir.path / "bitmap").is_dir()
         self._bitmap_due = wants_head and state.writes_bitmap
-        if wants_head:  # else the bitmap could only stand where md 0.90 has it
+        if wants_head:  # With the default version, 0.90, md fixes the location of the bitmap.
             with MdDevice(self.md.device_path) as array:
                 array.set_version(1, 2)
-        put("raid_disks", state.raid_disks)  # from here on mdadm finds the name taken
+        put("raid_disks", state.raid_disks)  # From now on, mdadm sees that the name is taken.
         put("level", f"raid{state.level}")
         if state.level == 10:
             put("layout", state.layout)
             put("chunk_size", state.chunk_sectors * 512)
         put("component_size", state.size_sectors // 2)
-        if not self.md.shown_sectors:  # before it runs, or udev and LVM would see its data
+        if not self.md.shown_sectors:  # Hide the data from udev and LVM before the array starts.
             put("array_size", 0)
 
     def _need_every_copy(self) -> None:
@@ -202,7 +201,7 @@ class KernelArray:
                 )
 
     def run(self) -> None:
-        """What was set before is in force before anybody can write."""
+        """Start the array. Suspended ranges and read pinning take effect before the first write."""
         if self.md.dir.state not in ("inactive", "clear"):
             return
         start_readonly(self.md.dir, self.md.state.block_bytes, (path for _, path in self._due))
@@ -229,7 +228,7 @@ class KernelArray:
         self.md.keep_open()
 
     def _take_bitmap(self) -> None:
-        """As it is to be writable for that, and md waits for writes that have come: none may."""
+        """Add the bitmap, which needs a writable array. The caller must suspend all writes."""
         assert self.bitmap.slot is not None
         self.md.dir.write("array_state", "active")
         if not (self.md.dir.path / "bitmap/location").exists():
@@ -244,13 +243,13 @@ class KernelArray:
             self._once_unused(partial(self.md.dir.write, "array_state", "readonly"), PROBED_S)
 
     def _set_up(self) -> None:
-        """All members, their roles, what is shown of it and where reads go."""
+        """Freeze the started array, attach the remaining members, and set its size and reads."""
         self.freezer.freeze()
         for entry, path in self._due:
             self.roles.attach(entry, path)
         if self._bitmap_due and self.bitmap.slot is not None:
             self.bitmap.slot.tell_needed()
-        self.reads.balance()  # else a raid1 may read from who recovers: see `marking`
+        self.reads.balance()  # Otherwise a raid1 may read from a recovering member.
         for member in self.table.members.values():
             if member.entry.state is MemberState.RECOVERING:
                 self.roles.give_role(member, 0)
@@ -263,19 +262,20 @@ class KernelArray:
             opened.drop_page_cache()
 
     def let_go(self) -> None:
-        """Of the array, which runs on."""
+        """Close the daemon's descriptor of the array. The array keeps running."""
         self.md.close()
 
     def prepare_syncs(self) -> None:
-        """Full speed, and no waiting for arrays on other partitions of the same disks."""
+        """Let syncs run at full speed, without waiting for other arrays on the same disks."""
         self.md.dir.write("sync_speed_max", SPEED_KIB)
         self.md.dir.write("sync_speed_min", SPEED_KIB)
         self.md.dir.write("sync_force_parallel", 1)
 
     def set_read_only(self, on: bool, patience_s: float = PROBED_S) -> None:
-        """md_set_readonly of drivers/md/md.c: refused while it is open, and ends what is frozen.
+        """Make the array read-only for applications, or writable again.
 
-        It is written to again at once if it was activated and no member failed since.
+        md refuses while the array is open, and unfreezes it on success (md.c, md_set_readonly).
+        Writes resume at once if the array was activated and no failure is pending.
         """
         if not on:
             with self.admission.answering:
@@ -302,8 +302,8 @@ class KernelArray:
             self.md.shut = True
 
     def stop(self, patience_s: float = PROBED_S) -> bool:
-        """Whether no failure was pending at its end. ArrayBusyError, after patience_s at most,
-        while anybody has it open."""
+        """Stop the array, and return whether no member failure was pending. Raise ArrayBusyError if
+        the array is still open after `patience_s`."""
         self.let_go()
         try:
             clean = self._once_unused(self._end, patience_s)
@@ -323,20 +323,20 @@ class KernelArray:
                 self.table.gates.remove(member.gate)
 
     def pause_gates(self, on: bool) -> None:
-        """Hold all I/O below md, reads included, or stop doing so."""
+        """Make the error gates hold all I/O, including reads, or let the I/O resume."""
         for member in self.table.members.values():
             if member.gate:
                 member.gate.pause(on)
 
     @property
     def stays_broken(self) -> bool:
-        """Whether md would refuse writes for good after losing its last member: newer kernels keep
-        a stopped array with its flags, and reuse it (md_clean of drivers/md/md.c, MD_BROKEN)."""
+        """Whether md would refuse writes until a reboot after losing its last member. Newer kernels
+        reuse a stopped array together with its MD_BROKEN flag (md.c, md_clean)."""
         return attribute(self._parameters, "legacy_async_del_gendisk") == "Y"
 
     def cut_off(self) -> bool:
-        """Make all further I/O fail, so that its users can let go of it. False while a write is
-        under way: md would acknowledge it if only one member had it."""
+        """Make all further I/O fail, so that programs can close the array. Return False until all
+        writes have drained, because md would acknowledge a write that reached only one member."""
         if (
             not self.ranges.all_held
             or not self.ranges.is_all_suspended()
@@ -358,7 +358,8 @@ class KernelArray:
         return True
 
     def _end(self) -> bool:
-        """Members that md lets go of have not failed; who had it open may have seen one fail."""
+        """Stop the array, and keep `Watch` from reporting the released members as failed. Return
+        whether no member failure was pending."""
         clean = not self.table.held_by_failure()
         members = self.table.members.values()
         for member in members:
@@ -374,8 +375,8 @@ class KernelArray:
 
     @contextmanager
     def _gates_out_of_the_way(self) -> Iterator[None]:
-        """md writes its bitmap as it stops, and no commit may come to release a closed gate. Once
-        nobody uses the array, errors harm no one."""
+        """Release closed error gates that delay a stop. md writes its bitmap as it stops, and no
+        commit may come to release them. The errors are harmless once the array has no I/O."""
         gates = [member.gate for member in self.table.members.values() if member.gate]
         ended = threading.Event()
 
@@ -395,10 +396,10 @@ class KernelArray:
             ended.set()
 
     def _once_unused(self, step: Callable[[], T], patience_s: float) -> T:
-        """Once nobody has it open: udev looks at an array each time that a writer closes it.
+        """Retry `step` while the array is open, since udev probes it after each close by a writer.
 
-        What has claimed it (a mount, another array) is not waited for. So does Manage_stop of
-        mdadm. Between the steps all is as ever: whoever has it open may write.
+        Like mdadm's Manage_stop, give up at once if the array is open exclusively, as by a mount.
+        Programs can still write between two attempts.
         """
         end_s = time.monotonic() + patience_s
         while True:
@@ -422,23 +423,23 @@ class KernelArray:
         return False
 
     def _clear(self) -> None:
-        """Newer kernels keep an array that was made by its name: with all that only a running one
-        has, if it was not made inactive first (md_clean and mddev_unlock of drivers/md/md.c)."""
+        """Remove the array. Newer kernels keep a named array, including its run-time state unless
+        it is made inactive first (md.c, md_clean and mddev_unlock)."""
         if not self.md.dir.exists():
             return
         if (self._parameters / "legacy_async_del_gendisk").exists():
             self.md.dir.write("array_state", "inactive")
         self.md.dir.write("array_state", "clear")
 
-    # --- taken over ----------------------------------------------------------------------------
+    # --- takeover from an earlier daemon -------------------------------------------------------
 
     def inherit(self, notes: Notes) -> None:
-        """It runs: know its members. `settle` is to follow."""
+        """Rebuild the driver's state of an array that is already running. Call `settle` next."""
         self._find_shape()
         for place in self.md.dir.members():
             if place.name not in notes.members:
                 if place.slot < 0:
-                    continue  # `attach` was cut short, or stock mdadm has added it: nobody uses it
+                    continue  # An interrupted `attach` or stock mdadm has left an unused spare.
                 raise DriverError(
                     f"array {self.md.name}: {place.name} is attached in the kernel, but the daemon "
                     "has no record of it; stop the array by hand (mdadm --stop "
@@ -458,8 +459,8 @@ class KernelArray:
             raw = self.md.dir.read("bitmap/metadata") == "external"
             self.bitmap.slot = OwnSlot(self, notes.slot_offset_sectors, has_head=not raw)
             self.record.slot_offset_sectors = notes.slot_offset_sectors
-        self.bad_blocks.unreadable = ()  # the first commit marks them
-        self.table.was_degraded = True  # for all that is known
+        self.bad_blocks.unreadable = ()  # The first commit enters the ranges in md's lists.
+        self.table.was_degraded = True  # The array's history is unknown, so assume the worst.
         self.record.copies_all = notes.copies_all
         self.md.shut = not self.md.read_only and self.md.dir.state == "readonly"
         self.ranges.held_sectors = (0, self.md.geometry.array_sectors)
@@ -469,17 +470,17 @@ class KernelArray:
         self.md.keep_open()
 
     def settle(self) -> None:
-        """Hold all its writes, stop its copying, release nothing."""
+        """Suspend all writes of an inherited array and stop its sync. Unblock no failed write."""
         if not self.md.read_only and self.md.dir.state not in FIRST_ASKS:
-            with suppress(PendingError):  # md holds them until `activate`, which suspends first
-                # First: once md copies no more, it lets writes wait by itself.
+            with suppress(PendingError):  # md blocks writes until `activate`, which suspends first.
+                # Suspend before freezing, because md can enter write-pending when its sync ends.
                 self.ranges.suspend_unless_pending()
         self.freezer.freeze()
         self.reads.apply()
         self.settled = True
 
     def _find_shape(self) -> None:
-        """The daemon before may have ended between storing a commit and applying it."""
+        """Read md's geometry, since the earlier daemon may not have applied the last commit."""
         self.md.state = replace(
             self.md.state,
             raid_disks=int(self.md.dir.read("raid_disks")),
@@ -495,7 +496,7 @@ class KernelArray:
     def _known(
         self, device: DeviceId, path: str, number: tuple[int, int], place: MemberDir
     ) -> Attached:
-        """As the kernel has it; in sync only if the cluster says so as well."""
+        """Describe an inherited member. It is in sync only if md and the committed state agree."""
         flags, slot = place.flags, place.slot
         listed = self.md.state.member(device)
         entry = replace(
@@ -508,8 +509,7 @@ class KernelArray:
 
 
 def _is_free(place: ArrayDir) -> bool:
-    """Whether an array can be made there: also in the place of one that a daemon had not started
-    yet, or not taken away, when it was killed."""
+    """Return whether the name is unused, or belongs to an inactive leftover of a killed daemon."""
     if not place.exists() or place.state == "clear":
         return True
     return place.state == "inactive" and place.read("metadata_version") == f"external:{KIND}"

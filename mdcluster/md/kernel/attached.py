@@ -1,4 +1,4 @@
-"""A member that a kernel array has attached, and its status. Blocking."""
+"""A member that is attached to a kernel array, and its status."""
 
 import os
 from collections.abc import Container
@@ -13,20 +13,22 @@ from mdcluster.md.kernel.sysfs import AttributeFault, MemberDir
 
 @dataclass(eq=False, slots=True)
 class Attached:
-    """A member that the kernel has. good: in sync by a commit; md may see that earlier."""
+    """The driver's record of a member that is attached to md."""
 
     entry: Member
     path: str
     number: tuple[int, int]
     dir: MemberDir
-    good: bool
-    failed: bool = False  # `fail` was called
-    changing: bool = False  # we make it faulty for a moment, or take it away, ourselves
-    changes: int = 0  # how often that has begun
-    rescued: list[tuple[int, int]] = field(default_factory=list)  # see `copy.complete`
-    gate: Gate | None = None  # then `dir` is the gate's; `path` and `number` stay the disk's
-    unblocks: int = 0  # a last copy can fail again right after each
-    standing_in: bool = False  # `blocked` only for another member: see `Failures._block_writes`
+    good: bool  # A commit lists the member as in sync. md may set `in_sync` earlier.
+    failed: bool = False  # The driver has stopped using the member.
+    changing: bool = False  # The driver is removing the member, or has briefly set it faulty.
+    changes: int = 0  # how often `changing` has been set
+    # These ranges have already been copied to this member from a failed mirror.
+    rescued: list[tuple[int, int]] = field(default_factory=list)
+    # With an error gate, `dir` describes the gate, while `path` and `number` describe the disk.
+    gate: Gate | None = None
+    unblocks: int = 0  # Unblocks are counted because a last copy can fail again right after each.
+    standing_in: bool = False  # The member is `blocked` only on behalf of another raid10 member.
 
     @property
     def disk(self) -> Disk:
@@ -34,7 +36,7 @@ class Attached:
 
     @property
     def md_number(self) -> tuple[int, int]:
-        """Of the device that md has."""
+        """The major and minor number that md uses: the error gate's, or else the disk's."""
         return self.gate.device.number if self.gate else self.number
 
     @property
@@ -43,7 +45,6 @@ class Attached:
 
     @property
     def phase(self) -> Phase | None:
-        """None without a gate."""
         return self.gate.phase if self.gate else None
 
     @property
@@ -52,7 +53,7 @@ class Attached:
 
     @property
     def held_at_gate(self) -> bool:
-        """Whether its gate holds I/O for a failure that the cluster knows of."""
+        """Whether the member's error gate holds I/O for a reported or committed failure."""
         if self.gate is None:
             return False
         return self.gate.failure.reported or (self.failed and self.phase is Phase.ISOLATED)
@@ -63,25 +64,25 @@ class Attached:
 
     @property
     def owes_io(self) -> bool:
-        """Whether it may not have answered all requests. A faulty member or a spare gets none."""
+        """Whether the member may have outstanding requests, in flight or queued for a lost path."""
         place = self.dir
         if any(place.in_flight):
             return True
         return place.has_no_path and place.slot >= 0 and "faulty" not in place.flags
 
     def set_changing(self, on: bool) -> None:
-        """Whoever looks at it compares `changes` before and after."""
+        """Mark a deliberate state change. Observers detect one by comparing `changes`."""
         self.changes += on
         self.changing = on
 
     def set_flag(self, word: str, shown: str, *, on: bool) -> None:
-        """A word of `state`, and how it is shown there."""
+        """Set or clear a flag in md's `state` file. md accepts `word` and displays `shown`."""
         if on != (shown in self.dir.flags):
             self.dir.write("state", word if on else f"-{word}")
 
 
 def status_of(member: Attached) -> MemberStatus:
-    """As the kernel has it now; one that vanished from under us is faulty."""
+    """Read the member's status from sysfs. A member that has vanished counts as faulty."""
     entry, place = member.entry, member.dir
     try:
         flags, errors = place.flags, len(place.unacknowledged)
@@ -102,16 +103,16 @@ def status_of(member: Attached) -> MemberStatus:
 
 
 def flush(path: str, number: tuple[int, int], only: Container[int | None] | None = None) -> str:
-    """Why the flush failed, or ''. The kernel sends none to a write-through device.
+    """Flush the disk's write cache, and return the reason for a failure, or ''.
 
-    only: the error numbers that count.
+    If `only` is given, other error numbers are ignored. A write-through device gets no flush.
     """
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
-        return ""  # a device that has vanished is handled elsewhere
+        return ""  # `Watch` reports a device that has vanished.
     try:
-        if os.fstat(fd).st_rdev == os.makedev(*number):  # or the name was reassigned
+        if os.fstat(fd).st_rdev == os.makedev(*number):  # The path may name another disk by now.
             os.fsync(fd)
     except OSError as error:
         return f"flush: {error.strerror}" if only is None or error.errno in only else ""

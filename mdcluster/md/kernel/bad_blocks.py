@@ -1,7 +1,7 @@
-"""Unreadable ranges in md's lists of bad blocks, and what md does about read errors in a sync.
+"""Unreadable ranges in md's bad block lists, and read errors during a sync.
 
-md fails a read of blocks that all members list, and takes a block off the lists when this host
-writes it. Nothing else takes one off, short of attaching the member again. Blocking.
+md fails a read of a block that all members list. It removes a block from the lists when this host
+writes the block. The only other way to remove an entry is to attach the member again.
 """
 
 from contextlib import suppress
@@ -19,10 +19,10 @@ from mdcluster.md.kernel.table import MemberTable
 class BadBlocks:
     md: ArrayDevice
     table: MemberTable
-    unreadable: Ranges = ()  # as committed, in sectors of the array
-    window: Range | None = None  # which md was allowed to copy last, until its sync is stopped
-    suspected: bool = False  # the committed state has sectors to repair
-    source_failed: bool = False  # a read ahead of md's recovery has failed
+    unreadable: Ranges = ()  # the committed unreadable ranges, in array sectors
+    window: Range | None = None  # the range that md may copy now; None once the sync is stopped
+    suspected: bool = False  # The committed state lists sectors that need a repair.
+    source_failed: bool = False  # A trial read of a recovery's source has failed.
 
     def set_unreadable(self, unreadable: Ranges) -> None:
         self.avoid(ranges.difference(unreadable, self.unreadable))
@@ -33,16 +33,17 @@ class BadBlocks:
             self._acknowledge(member, self._on_member(member, spans))
 
     def mark(self, member: Attached) -> None:
-        """Before md can read from it."""
+        """Enter the unreadable ranges in a new member's list. Call this before md can read it."""
         self._acknowledge(member, self._on_member(member, self.unreadable))
 
     @property
     def any(self) -> bool:
-        """Then md must not copy: it would skip these blocks, and block the target."""
+        """Whether any bad blocks are known. md must not run a sync then, because it would skip
+        those blocks and block the target member."""
         return bool(self.unreadable) or any(m.dir.bad_blocks for m in self._in_use())
 
     def outdated(self) -> list[Attached]:
-        """Members on which md avoids blocks that can be read."""
+        """Return the members whose bad block lists include blocks that are readable again."""
         good = (m for m in self._in_use() if m.good and not m.dir.unacknowledged)
         return [
             m
@@ -51,7 +52,7 @@ class BadBlocks:
         ]
 
     def rewritten(self) -> Ranges:
-        """The unreadable ranges that this host has written to."""
+        """Return the unreadable ranges that this host has written to."""
         listed = [(m, _ranges(m.dir.bad_blocks)) for m in self._in_use() if m.good]
         return tuple(
             span
@@ -60,18 +61,19 @@ class BadBlocks:
         )
 
     def excuse_sync_errors(self) -> bool:
-        """What md does about a bad sector in the window is no failure of a member.
+        """Clear the traces of bad sectors in the sync window, so that they fail no member.
 
-        It repairs the sector from a mirror, and counts that. If it cannot, it blocks the members
-        concerned (raid1.c, fix_sync_read_error); the window is then copied again, by us. A failed
-        write shows as `write_error`, which is cleared only on a last copy. False: no sync runs.
+        md repairs such a sector from a mirror and counts it in `errors`. If the repair fails, md
+        blocks the members concerned (raid1.c, fix_sync_read_error), and the driver copies the
+        window again. A failed write still shows as `write_error`. Return False if no sync runs.
         """
         window = self.window
         if window is None:
             return False
         for member in self._in_use():
-            with suppress(DriverError):  # it is being removed
-                # With a limit of 0, md fails a member rather than repair it for an application.
+            with suppress(DriverError):  # The member is being removed.
+                # With `max_read_errors` at 0, md repairs no application read. Any counted repair
+                # therefore comes from the sync, and is harmless.
                 if member.dir.errors and self.md.dir.read("max_read_errors") == "0":
                     member.dir.write("errors", 0)
                 blocked = _ranges(member.dir.unacknowledged)

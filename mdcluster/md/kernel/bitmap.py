@@ -1,4 +1,4 @@
-"""The write-intent bitmap of a kernel array: this node's slot, if it has one. Blocking."""
+"""The write-intent bitmap of a kernel array: this node's slot, if it has one."""
 
 from dataclasses import dataclass
 
@@ -18,10 +18,10 @@ class Bitmap:
     slot: OwnSlot | None = None
 
     def mark_what_md_copies(self) -> None:
-        """Before a bitmap sync: mark what md copies unasked, so that others suspend it too.
+        """Before a bitmap sync, mark the extra chunks that md copies, so that they get suspended.
 
-        While a role is vacant they suspend every range anyway (mdcluster.core.leader.resync), and
-        while a new member recovers md copies nothing by the bitmap.
+        While a role is vacant, other nodes suspend every range anyway (`core/leader/resync.py`).
+        While a new member recovers, md does not use the bitmap.
         """
         assert self.slot is not None
         if not all(m.entry.by_bitmap for m in self.table.recovering):
@@ -32,7 +32,7 @@ class Bitmap:
             self.slot.merge_own()
 
     def configure(self, slot_offset_sectors: int, *, has_head: bool, fresh: bool = False) -> None:
-        """Everything but its location, which makes md use it."""
+        """Prepare the slot and md's bitmap settings. The caller then writes `bitmap/location`."""
         self.slot = OwnSlot(self, slot_offset_sectors, has_head=has_head)
         for member in self.table.members.values():
             if not member.failed:
@@ -42,7 +42,7 @@ class Bitmap:
             put("bitmap/metadata", "external")
             put("bitmap/chunksize", self.md.state.bitmap_chunk_sectors * 512)
             put("bitmap/time_base", AGE_S)
-            put("bitmap/space", self.slot.size_sectors)  # or md may change the chunk when it grows
+            put("bitmap/space", self.slot.size_sectors)  # This keeps the chunk size on a resize.
         self.slot.load()
         self.use(self.slot)
 

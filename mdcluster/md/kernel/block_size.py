@@ -1,4 +1,4 @@
-"""Starting a kernel array with a given logical block size. Blocking.
+"""Starting a kernel array with a given logical block size.
 
 md takes the largest size among the devices attached at the start, and never lowers it. If no member
 has the size that the array needs, it is set through `logical_block_size` where md allows that, or
@@ -33,15 +33,15 @@ _RETRY_S: Final = 0.02
 
 
 def block_bytes_of(array: ArrayDir) -> int:
-    """The logical block size that applications see; 0 if the array is gone."""
+    """Return the logical block size that applications see, or 0 if the array is gone."""
     return _block_bytes(array.path.parent)
 
 
 def start_readonly(array: ArrayDir, block_bytes: int, later: Iterable[str] = ()) -> None:
-    """Start a configured array, read-only, with blocks of at least this size.
+    """Start a configured array read-only, with blocks of at least `block_bytes`, or raise.
 
-    later: paths of members that are attached after the start; newer kernels would refuse
-    one with larger blocks. DriverError if the size cannot be set.
+    `later` lists the paths of members that are attached after the start. Their block sizes count
+    too, because newer kernels refuse a new member with larger blocks than the array has.
     """
     sizes = {member: _block_bytes(member.block) for member in array.members()}
     others = (_block_bytes(device) for device in map(sysfs_dir, later) if device)
@@ -67,7 +67,7 @@ def _block_bytes(device: Path) -> int:
 
 
 def _set_attribute(array: ArrayDir, block_bytes: int) -> bool:
-    """Older kernels lack it, and md refuses it without a metadata version (lbs_store)."""
+    """Try to set `logical_block_size`. Older kernels lack it, and md can refuse (lbs_store)."""
     try:
         array.write("logical_block_size", block_bytes)
     except AttributeFault:
@@ -76,10 +76,10 @@ def _set_attribute(array: ArrayDir, block_bytes: int) -> bool:
 
 
 def _stack_limits(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
-    """Before Linux 6.9, raid10 ignores spares, but keeps the limits of a start that has failed.
+    """Set the block size of a raid10 before Linux 6.9, which ignores the limits of spares.
 
-    raid10_run takes those of the device attached last, and then finds its role taken twice. So the
-    placeholder never has a role in an array that runs.
+    raid10_run adopts the limits of the device attached last, and keeps them if the start fails. The
+    placeholder gets a role that is taken, so the start does fail and the placeholder is never used.
     """
     with _placeholder(array, block_bytes) as placeholder:
         placeholder.write("slot", taken_role)
@@ -90,7 +90,7 @@ def _stack_limits(array: ArrayDir, block_bytes: int, taken_role: int) -> None:
 
 @contextmanager
 def _placeholder(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
-    """A spare with this block size. The loop device goes away with its last user."""
+    """Attach a temporary spare with this block size. Its loop device vanishes at the last close."""
     with ExitStack() as stack:
         try:
             name, loop = _open_loop(block_bytes)
@@ -108,13 +108,13 @@ def _placeholder(array: ArrayDir, block_bytes: int) -> Iterator[MemberDir]:
 
 
 def _memory_file() -> BinaryIO:
-    if hasattr(os, "memfd_create"):  # conda-forge's Python has none
+    if hasattr(os, "memfd_create"):  # conda-forge's Python lacks `memfd_create`.
         return open(os.memfd_create("mdcluster-placeholder"), "wb")
     return tempfile.TemporaryFile(dir="/dev/shm")
 
 
 def _open_loop(block_bytes: int) -> tuple[str, int]:
-    """The name and descriptor of a new loop device."""
+    """Create a loop device, and return its name and descriptor."""
     with _memory_file() as backing:
         backing.truncate(_PLACEHOLDER_BYTES)
         config = _LOOP_CONFIG.pack(backing.fileno(), block_bytes, _LO_FLAGS_AUTOCLEAR)
@@ -126,7 +126,7 @@ def _open_loop(block_bytes: int) -> tuple[str, int]:
                     fcntl.ioctl(loop, _LOOP_CONFIGURE, config)
                     return name, os.dup(loop.fileno())
                 except OSError as error:
-                    if error.errno != errno.EBUSY:  # else another program took it first
+                    if error.errno != errno.EBUSY:  # EBUSY: another program took the device first
                         raise
             time.sleep(_RETRY_S)
     raise OSError(errno.EBUSY, "every free loop device was taken by another program")

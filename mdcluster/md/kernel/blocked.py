@@ -1,7 +1,7 @@
-"""Writes that md blocks after an error, while md itself waits for them. Blocking.
+"""Unblocking failed writes while md itself is waiting for them.
 
-Stopping a sync, and before Linux 6.7 moving a suspended range, waits for such writes under md's
-lock. The usual way to unblock them needs that lock, so they are released here without it.
+Stopping a sync waits for such writes under md's lock, and so does moving a suspended range before
+Linux 6.7. The usual way to unblock writes needs that lock, so this module takes a lock-free way.
 """
 
 import threading
@@ -18,22 +18,23 @@ from mdcluster.md.kernel.state import SAMPLE_GAP_S, TRY_S, ArrayDevice
 from mdcluster.md.kernel.table import MemberTable
 
 REFUSED_S: Final = 1.0
-"""After which a member that refuses what it lacks is reported anew."""
+"""The pause before a member is reported again when it still refuses the writes that it missed."""
 EXTENTS_SHOWN: Final = 128
-"""So many bad extents fit into the page that one read shows, however long their numbers are."""
+"""The number of bad extents that always fit into the one page that a sysfs read returns."""
 
 
 @dataclass(eq=False)
 class BlockedWrites:
     md: ArrayDevice
     table: MemberTable
-    _waits: int = 0  # of md, for writes that may have failed
-    _may_go: set[DeviceId] = field(default_factory=set)  # whose refused writes may be released
+    _waits: int = 0  # the number of md operations that may be waiting for failed writes
+    # Writes that failed on these members may be unblocked.
+    _may_go: set[DeviceId] = field(default_factory=set)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     @contextmanager
     def md_waiting(self) -> Iterator[None]:
-        """md may wait within for writes that have failed, and those who release them for md."""
+        """Enclose an operation in which md may wait for failed writes while it holds its lock."""
         with self._lock:
             self._waits += 1
         try:
@@ -49,10 +50,10 @@ class BlockedWrites:
         return self._waits > 0
 
     def release(self, failed: Iterable[DeviceId]) -> None:
-        """End a wait of md for writes that only these, or last good members, have refused.
+        """End md's wait for writes that failed only on these members or on last good members.
 
-        `active` is all that takes no lock of md's. The writes count as done then, if any other
-        member in sync has them: one that stays in use gets them first.
+        Only writing "active" works without md's lock. md then acknowledges each write that any
+        in-sync member has, so a member that stays in use first gets the writes that it missed.
         """
         failed = frozenset(failed)
         while self.add_failed(failed):
@@ -63,7 +64,7 @@ class BlockedWrites:
             time.sleep(TRY_S)
 
     def add_failed(self, failed: Iterable[DeviceId]) -> bool:
-        """Whether md waits: then also for whoever is at `release` for others of them already."""
+        """Return whether md is waiting. If so, let a running `release` cover these members too."""
         with self._lock:
             if self._waits:
                 self._may_go.update(failed)
@@ -82,7 +83,7 @@ class BlockedWrites:
         )
 
     def _failed_on_every_copy(self, member: Attached) -> bool:
-        """Whether the cluster has failed all its mirrors, and they refused the same writes.
+        """Return whether all mirrors of `member` are failed, and refused the same writes as it did.
 
         Such writes end in an error. `release_last_copy` misses them while the commit that fails
         the last mirror is queued behind the step that waits for them.
@@ -90,7 +91,7 @@ class BlockedWrites:
         groups = [group for group in self.md.geometry.groups if member.entry.role in group]
         refused = refused_ranges(member)
         if len(groups) != 1 or not 0 < len(refused) < EXTENTS_SHOWN:
-            return False  # copies at different offsets, or more extents than md shows
+            return False  # The copies lie at different offsets, or md's list is empty or truncated.
         mirrors = [
             m
             for m in self.table.members.values()
@@ -105,8 +106,8 @@ class BlockedWrites:
         )
 
     def release_last_copy(self) -> None:
-        """The same for what the last good members have refused: they stay in use, so nobody is to
-        be asked."""
+        """End md's wait for writes that failed on last good members. Those members stay in use, so
+        no commit is needed."""
         if refusing := self._refusing_last():
             self.release([member.device for member in refusing])
 
@@ -115,16 +116,16 @@ class BlockedWrites:
         return [m for m in refusing if self.table.is_last_good(m)]
 
     def _have_all(self, members: Iterable[Attached]) -> bool:
-        """Whether these have whatever they refused of data that others have, too."""
+        """Copy to these members the writes that they missed. Return False if some may be left."""
         for member in filter(self._shares_data, members):
             extents = member.dir.unacknowledged
             if len(extents) >= EXTENTS_SHOWN:
-                return False  # there may be more
+                return False  # md's list of extents may be truncated.
             self.complete(member, extents)
         return True
 
     def _shares_data(self, member: Attached) -> bool:
-        """Whether a write that it refuses may be on another member in sync, and count as done."""
+        """Return whether a write that `member` refused may have succeeded on a mirror."""
         mirrors = (*self.table.in_sync_besides(member), *self.table.outgoing)
         others, role = {m.entry.role for m in mirrors}, member.entry.role
         return any(
@@ -132,7 +133,7 @@ class BlockedWrites:
         )
 
     def complete(self, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
-        """Or its writes stay held, and it is reported anew."""
+        """Copy the `refused` extents to `member`. If that fails, make `Watch` report it again."""
         try:
             complete(self.table, member, refused)
         except RefusedError:

@@ -17,12 +17,12 @@ log = logging.getLogger(__name__)
 IN_CLOSE: Final = 0x18
 IN_IGNORED: Final = 0x8000
 DEADLINE_MS: Final = 1000
-_EVENT: Final = struct.Struct("=iIII")  # watch, mask, cookie, and the length of a name: 0
+_EVENT: Final = struct.Struct("=iIII")  # struct inotify_event: wd, mask, cookie, len (always 0)
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class CloseWatch:
-    """Runs each device's callback in a thread, once for all closes that came before it began."""
+    """Watches devices and runs a callback in a thread after a close. Closes may be coalesced."""
 
     def __init__(self) -> None:
         self._fd = -1
@@ -32,7 +32,7 @@ class CloseWatch:
         self._workers = Workers(ARRAYS_MAX)
 
     def watch(self, path: str, callback: Callable[[], None]) -> None:
-        """The callback must not open the device. It runs once at first, for earlier closes."""
+        """Run `callback` now and after each close of `path`. It must not open the device."""
         if self._fd < 0:
             self._fd = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
             if self._fd >= 0:
@@ -59,7 +59,7 @@ class CloseWatch:
             for number, mask, _, _ in _EVENT.iter_unpack(os.read(self._fd, 256 * _EVENT.size)):
                 if mask & IN_IGNORED:
                     self._callbacks.pop(number, None)
-                else:  # -1: the queue has overflowed
+                else:  # A watch number of -1 means that the event queue has overflowed.
                     for one in [*self._callbacks] if number < 0 else [number]:
                         self._schedule(one)
 
@@ -72,7 +72,7 @@ class CloseWatch:
         try:
             while number in self._due and (callback := self._callbacks.get(number)):
                 self._due.discard(number)
-                with suppress(AccessLateError, OSError):  # a late one still finishes
+                with suppress(AccessLateError, OSError):  # A late callback still finishes.
                     await self._workers.run(f"close {number}", DEADLINE_MS, callback)
         finally:
             del self._tasks[number]

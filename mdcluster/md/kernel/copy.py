@@ -1,4 +1,4 @@
-"""Copying to members of an array in the kernel's md where md itself would not. Blocking."""
+"""Copying between the members of a kernel array in user space, where md cannot be used."""
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -31,7 +31,7 @@ _Place = tuple[Attached, int]
 
 
 class RefusedError(DriverError):
-    """A member refuses to be read, or written."""
+    """A read from or a write to `member` has failed."""
 
     def __init__(self, text: str, member: Attached) -> None:
         super().__init__(text)
@@ -39,7 +39,7 @@ class RefusedError(DriverError):
 
 
 class BadSectorError(RefusedError):
-    """A read failed on a member that is otherwise in order."""
+    """A read has failed with a medium error, on a member that is otherwise healthy."""
 
 
 def copy(
@@ -49,7 +49,7 @@ def copy(
     check: Callable[[], None],
     kind: SyncKind,
 ) -> tuple[int, int]:
-    """The first two results of `copy_range`, for an array without unreadable sectors."""
+    """Return the first two results of `copy_range`. Raise DriverError for an unreadable sector."""
     copied, different, unreadable = copy_range(array, (lo_sectors, hi_sectors), check, kind, ())
     if unreadable:
         raise DriverError(f"array {array.name}: no member can supply sector {unreadable[0][0]}")
@@ -59,14 +59,14 @@ def copy(
 def copy_range(
     array: MemberTable, span: Range, check: Callable[[], None], kind: SyncKind, listed: Ranges
 ) -> tuple[int, int, Ranges]:
-    """These array sectors, from the first copy in sync to all others; durable.
+    """Copy the array sectors `span` durably from the first in-sync copy to the other copies.
 
-    A RECOVER writes only to who recovers, a REPAIR only what differs, a CHECK nothing; all fix bad
-    sectors. All hold what they would write there. check: called before each step, and as by
-    :class:`DeviceWriter`; it raises to end this. listed: the committed unreadable ranges.
+    RECOVER writes only to recovering members, REPAIR only differences, and CHECK nothing, but all
+    kinds fix bad sectors. Every node must have suspended the range. `check` is called before each
+    step and write, and raises to abort. `listed` are the committed unreadable ranges.
 
-    Returns how many sectors had somewhere to go, how many of the others' a REPAIR or CHECK found
-    different, and which no member could supply. RefusedError if a device refuses.
+    Return the number of sectors that had a target, the number that REPAIR or CHECK found different,
+    and the ranges that no member could supply. Raise RefusedError if a member's I/O fails.
     """
     written = [m for m in array.members.values() if m.entry.role >= 0 and not m.failed]
     targets = array.recovering if kind is SyncKind.RECOVER else written
@@ -78,7 +78,7 @@ def copy_range(
         ]
         source = next((place for place in places if place[0].good), None)
         others = [place for place in places if place is not source and place[0] in targets]
-        if not others and kind is not SyncKind.REPAIR:  # a last copy may have a bad sector too
+        if not others and kind is not SyncKind.REPAIR:  # REPAIR scans a last copy for bad sectors.
             continue
         if source is None:
             raise DriverError(
@@ -101,7 +101,7 @@ def copy_range(
 
 
 def is_readable(array: MemberTable, span: Range) -> bool:
-    """Whether the first copy in sync of each of these array sectors can be read."""
+    """Return whether the first in-sync copy of each of these array sectors can be read."""
     good = {m.entry.role: m for m in array.members.values() if m.good and not m.failed}
     for piece in _in_steps(array.geometry.pieces(*span)):
         source = next((copy for copy in piece.copies if copy.role in good), None)
@@ -131,7 +131,7 @@ def _copy_piece(
 def _salvage_piece(
     piece: Piece, places: list[_Place], check: Callable[[], None], kind: SyncKind, listed: Ranges
 ) -> Salvage:
-    """Each sector from a mirror that has it."""
+    """Copy a piece that has bad sectors, taking each sector from a mirror that can supply it."""
     lo, sources = piece.lo_sectors, [place for place in places if place[0].good]
     copies = [_read_pages(*place, piece, check) for place in sources]
     found = salvage(lo, copies, kind, PAGE_SECTORS, listed)
@@ -148,7 +148,7 @@ def _salvage_piece(
 
 
 def _read_pages(member: Attached, at: int, piece: Piece, check: Callable[[], None]) -> bytes:
-    """With poison for the pages that cannot be read."""
+    """Read a piece. Unreadable pages are filled with the poison pattern of `salvage.py`."""
     with suppress(BadSectorError):
         return _read(member, at, piece.length_sectors)
     pages = []
@@ -163,15 +163,14 @@ def _read_pages(member: Attached, at: int, piece: Piece, check: Callable[[], Non
 
 
 def complete(array: MemberTable, member: Attached, refused: Iterable[tuple[int, int]]) -> None:
-    """To a member that stays in use: what it has refused of writes that others in sync have.
+    """Copy the writes that `member` has refused from its mirrors, so that they may succeed.
 
-    Then they may end well. In a raid10 whose disks are no multiple of its copies a member can have
-    the last copy of some data and share others; md would call a write done that this one lacks,
-    which other hosts go on reading. refused: (first, length) in sectors of its device. RefusedError
-    while it still refuses.
+    If a raid10's disks are no multiple of its copies, a member can have the last copy of some data
+    and share other data. It stays in use, and md would acknowledge writes that it lacks. `refused`
+    lists (first, length) in device sectors. Raise RefusedError while the member still refuses them.
 
-    Likewise where the only mirror has been failed since it took the write. Such a range is copied
-    only once (`rescued`): the failed mirror misses whatever is written there afterwards.
+    The source may also be a mirror that was failed after it took the write. Such a range is copied
+    only once (`rescued`), because the failed mirror misses all later writes.
     """
     start = member.entry.data_offset_sectors
     for first, length in refused:
@@ -198,7 +197,8 @@ def complete(array: MemberTable, member: Attached, refused: Iterable[tuple[int, 
 def _rescue(
     array: MemberTable, member: Attached, mirror: Attached, span: tuple[int, int], shift: int
 ) -> None:
-    """Copy the part of `span` that the mirror has not refused too; there it lies `shift` later."""
+    """Copy `span` from a failed mirror, except for the parts that the mirror refused too. `shift`
+    is the offset of the mirror's copy relative to the member's, in sectors."""
     if mirror not in array.members.values():
         raise RefusedError(f"{mirror.path} was removed, and may have a write that waits", member)
     refused = [(lo - shift, hi - shift) for lo, hi in refused_ranges(mirror)]
@@ -207,14 +207,15 @@ def _rescue(
         try:
             _write(member, lo, data, lambda: None)
         except RefusedError:
-            # The mirror may have refused it too: new kernels record nothing for a faulty member.
+            # The mirror may have refused the write too, which newer kernels do not record for a
+            # faulty member. The error is then harmless if both copies are equal.
             if _read(member, lo, hi - lo) != data or flush(member.path, member.number):
                 raise
         member.rescued.append((lo, hi))
 
 
 def refused_ranges(member: Attached) -> list[tuple[int, int]]:
-    """In sectors from the start of the member's data."""
+    """Return the ranges of the member's failed writes, in sectors from the start of its data."""
     start = member.entry.data_offset_sectors
     return [(first - start, first - start + length) for first, length in member.dir.unacknowledged]
 

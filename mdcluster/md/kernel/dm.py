@@ -1,4 +1,4 @@
-"""Device-mapper devices, through the ioctls of include/uapi/linux/dm-ioctl.h. Blocking."""
+"""Device-mapper devices, through the ioctls of include/uapi/linux/dm-ioctl.h."""
 
 import errno
 import fcntl
@@ -31,7 +31,7 @@ class DmError(DriverError):
 
 
 class DmStatus(NamedTuple):
-    """Of a device with one target. `target` is empty while it has no table."""
+    """The status of a device with one target. `target` is empty while the device has no table."""
 
     number: tuple[int, int]
     suspended: bool
@@ -54,7 +54,7 @@ class DmDevice:
         self.resume()
 
     def suspend(self) -> None:
-        """New I/O waits from now on. Returns when the I/O in flight has ended."""
+        """Make new I/O wait, and return when the I/O in flight has ended."""
         _call(_SUSPEND, self.name, flags=_SUSPENDED | _SKIP_LOCKFS)
 
     def resume(self) -> None:
@@ -83,7 +83,7 @@ class DmDevice:
         return True
 
     def remove(self, *, deferred: bool = False) -> None:
-        """EBUSY while it is open, unless `deferred`: then it goes at its last close."""
+        """Remove the device. An open device gives EBUSY, or with `deferred` goes when closed."""
         try:
             _call(_REMOVE, self.name, flags=_DEFERRED if deferred else 0, cookie=_UDEV_COOKIE)
         except DmError as error:

@@ -1,8 +1,8 @@
-"""The kernel's md as a driver of the port: arrays that other programs use as /dev/md/NAME.
+"""The `MdDriver` for the kernel's md, whose arrays appear as /dev/md/NAME.
 
-The work is done by the parts of :class:`mdcluster.md.kernel.array.KernelArray`, which block. Here
-each call gets a thread and a deadline. The calls of one array run one after the other, except for
-copying, gates and suspended ranges, which can wait for writes that need the next call.
+The parts of `KernelArray` do the blocking work. This module gives each call a thread and a
+deadline. The calls of one array run one at a time. Sync steps, error gates and suspended ranges are
+exempt, because they can wait for writes that only a later call unblocks.
 """
 
 import asyncio
@@ -67,14 +67,16 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 SYNC_DEADLINE_MS: Final = 24 * 3_600_000
-"""A stretch takes as long as the disks take; it ends when the sync is stopped."""
+"""The deadline of one sync step. It is practically unlimited, since `stop_sync` can end a step."""
 CALLS_MAX: Final = 8
-"""What may be under way in one array: a step, a hold, a stretch of copying, `hasten`, a look at its
-members, `settle`, a pause of its gates and a release. None is refused for what others do: one disk
-may keep them all waiting."""
+"""The number of calls that one array can have running at once.
+
+They are an ordinary call, a range move, a sync step, `hasten`, a member check, `settle`, and a
+pause and a release of error gates. One hanging disk can block them all, and none may be refused.
+"""
 LOOK_S: Final = 0.02
 DRAIN_S: Final = 1.0
-"""How long a node that has lost its lease lets writes finish before it closes the gates."""
+"""How long a node that has lost its I/O lease lets writes finish before it closes error gates."""
 ADD_GATE_MS: Final = 60_000
 STOP_AGAIN_S: Final = 0.5
 STOP_AGAIN_MAX_S: Final = 16.0
@@ -88,23 +90,23 @@ class _Running:
     array: KernelArray
     watch: Watch
     sync: KernelSync | None = None
-    paused: bool = False  # its gates are to hold all I/O: this node has no lease
-    after_crash: bool = False  # the committed sync is the repair after a crash
-    exclusive: bool | None = None  # as committed since it started
+    paused: bool = False  # This node has no I/O lease, so the error gates must hold all I/O.
+    after_crash: bool = False  # The committed sync is the repair after a crash.
+    exclusive: bool | None = None  # from the latest commit; None if none came since the start
 
     def drop_shared_cache(self) -> None:
-        """Linux would do so at the last close, but the daemon keeps the device open. fsck would
-        otherwise see what udev has read before other nodes changed it."""
+        """Drop a shared array's page cache, or fsck could see data that other nodes have changed.
+        Linux drops the cache only at the last close, and the daemon keeps the device open."""
         if not (self.array.md.state.exclusive if self.exclusive is None else self.exclusive):
             self.array.drop_page_cache()
 
 
 class KernelDriver:
-    """:class:`mdcluster.md.driver.MdDriver` over the kernel's md. For one event loop, as root.
+    """The `MdDriver` for the kernel's md. It needs root, and belongs to one event loop.
 
-    gate_check: called right before md is allowed to copy further. write_deadline_ms: how long a
-    call may take, hold_deadline_ms: a hold; where a device keeps md waiting DEVICES_S at most.
-    gates: None to attach members without error gates.
+    `gate_check` checks the write gate before each sync step. `hold_deadline_ms` limits a move of a
+    suspended range, and `write_deadline_ms` any other call. Both are extended, up to `DEVICES_S`,
+    while md waits for a disk. `gates=None` disables error gates.
     """
 
     def __init__(
@@ -140,16 +142,17 @@ class KernelDriver:
 
     @property
     def serial_holds(self) -> bool:
-        """Before 6.7 moving a hold drains under md's lock: an error just then hangs the host's md
-        (drivers/md/md.c, suspend_lo_store)."""
+        """Before Linux 6.7, md drains I/O under its lock when a suspended range moves. A write
+        error at that moment hangs md (md.c, suspend_lo_store)."""
         return kernel_version() < (6, 7)
 
     @property
     def _patience_s(self) -> float:
-        """With an array that is open: one that was given up as late could still be stopped."""
+        """How long to wait for programs to close an array. This is less than the call's deadline,
+        so that a stop cannot take effect after its caller has given up."""
         return min(PROBED_S, self._deadline_ms / 2000)
 
-    # --- taking over ---------------------------------------------------------------------------
+    # --- takeover from an earlier daemon -------------------------------------------------------
 
     @property
     def outlives_daemon(self) -> bool:
@@ -169,9 +172,9 @@ class KernelDriver:
         return {m.device: (0, os.makedev(*m.number)) for m in members if not m.failed}
 
     async def inherit(self, states: Iterable[ArrayState]) -> tuple[ArrayId, ...]:
-        """What runs here and is none of these arrays is told of, and left as it is.
+        """Take over the running arrays. Log those that are not in `states`, and leave them alone.
 
-        One that nothing is noted of may be any: taken for none, it would seem to be stopped.
+        Raise DriverError for an array without notes. It could be in `states`, and seem stopped.
         """
         known = {state.uuid: state for state in states}
         for place in external_arrays(KIND, self._root):
@@ -196,8 +199,7 @@ class KernelDriver:
             array = self._array(state, notes.read_only, place.name)
             needs_bitmap = state.trusts_bitmap and not notes.read_only
             if needs_bitmap and not (place.path / "bitmap/metadata").exists():
-                # Since Linux 6.18: the daemon was killed while it started this one; nobody has
-                # written to it yet.
+                # The last daemon was killed before adding the bitmap, so nothing has been written.
                 await self._run(array, array.stop)
                 continue
             await self._run(array, partial(array.inherit, notes))
@@ -212,7 +214,8 @@ class KernelDriver:
         return tuple(self._arrays)
 
     async def _settle(self, target: KernelArray) -> None:
-        """Or leave it to `stop_sync`: a host that says nothing for as long as a disk is fenced."""
+        """Suspend an inherited array's writes and stop its sync. If a disk delays that, leave it to
+        `stop_sync`, because a node that stayed silent for so long would be fenced."""
         try:
             await self._workers.run(_settling(target), self._hold_deadline_ms, target.settle)
         except AccessLateError:
@@ -252,9 +255,8 @@ class KernelDriver:
         await self._run(array, lambda: _assemble(array, paths, slot_offset_sectors, self._root))
         running = _Running(array, self._watch(array))
         self._arrays[state.uuid] = running
-        array.table.failure_due = (
-            running.watch.start
-        )  # `run` waits if a gate closes while md starts
+        # Watch at the first failure, because `run` blocks if an error gate closes during the start.
+        array.table.failure_due = running.watch.start
 
     def _array(self, state: ArrayState, read_only: bool, kernel_name: str = "") -> KernelArray:
         return KernelArray(
@@ -310,7 +312,7 @@ class KernelDriver:
         await self._run(target, lambda: target.set_read_only(on, self._patience_s))
 
     async def why_in_use(self, array: ArrayId) -> str:
-        """As patient as `stop` with a program that only probes the array."""
+        """Return why `stop` would be refused, or ''. Like `stop`, wait for brief probes to end."""
         target = self._of(array).array
         end_s = time.monotonic() + self._patience_s
         key = f"openers of {target.md.dir.name}"
@@ -329,8 +331,8 @@ class KernelDriver:
         await self._run(target, lambda: target.shape.set_bitmap(slot_offset_sectors, chunk_sectors))
 
     async def stop(self, array: ArrayId, *, force: bool = False) -> bool:
-        """With force: new writes are suspended, and once those under way have ended, all I/O
-        fails, if this kernel allows that. The array is stopped when its users have closed it."""
+        """Stop the array. `force` suspends new writes, lets the others drain, and then fails all
+        I/O if this kernel allows that. The array stops once its users have closed it."""
         running = self._of(array)
         target = running.array
         if not force and target.table.held_by_failure():
@@ -358,14 +360,14 @@ class KernelDriver:
                         error,
                     )
                 cut_off = cut_off or await self._cut_off(running)
-                await asyncio.sleep(again_s)  # the kernel logs each attempt
+                await asyncio.sleep(again_s)  # Back off, because the kernel logs each attempt.
                 again_s = min(2 * again_s, STOP_AGAIN_MAX_S)
         running.watch.stop()
         del self._arrays[array]
         return clean
 
     def _stop(self, running: _Running, patience_s: float) -> bool:
-        """md writes its bitmap as it stops, so paused gates open if the array is unused."""
+        """Stop the array. If it is unused, open paused error gates so md can write its bitmap."""
         target = running.array
         if running.paused and find_opener(target.md.device_path, self._root) is None:
             target.pause_gates(False)
@@ -390,21 +392,19 @@ class KernelDriver:
         for member in target.table.members.values():
             if member.gate:
                 member.gate.withdraw()
-        if (
-            target.table.waits_at_gate
-        ):  # perhaps for ever, and an unused array can stop all the same
+        # The I/O may wait for ever, and an unused array can be stopped without draining it.
+        if target.table.waits_at_gate:
             target.ranges.all_held = True
             self._hold_again(target)
             return
         try:
             await self._hold_writes(target, True)
         except DriverError as error:
-            log.warning(
-                "array %s: %s", running.array.md.name, error
-            )  # write-pending holds them, too
+            # A warning is enough, because md's write-pending state blocks the writes too.
+            log.warning("array %s: %s", running.array.md.name, error)
 
     async def close(self) -> None:
-        """Let go of all arrays: they run on in the kernel, a spectator's with reads blocked."""
+        """Stop managing the arrays, which keep running. On a spectator, reads fail from now on."""
         leased = [one.array for array, one in self._arrays.items() if array in self._read_leases]
         await asyncio.gather(*map(self._block_reads_for_good, leased))
         for running in self._arrays.values():
@@ -432,7 +432,7 @@ class KernelDriver:
         target = self._of(array).array
         members = (target.table.members.get(device) for device in devices)
         if held := [m.device for m in members if m and m.failed and m.held_at_gate]:
-            key = f"release of {target.md.dir.name}"  # `hasten` may be late with other members
+            key = f"release of {target.md.dir.name}"  # The worker of `hasten` may still be blocked.
             release = partial(target.failures.hasten, frozenset(held), free=True)
             await self._workers.run(key, self._deadline_ms, release, _move_goes_on(target))
 
@@ -441,12 +441,13 @@ class KernelDriver:
         await self._run(target, lambda: target.failures.fail(device, DEVICES_S))
 
     async def split(self, array: ArrayId, device: DeviceId) -> None:
-        """Drains first: md would complete a write that is still queued for the faulty member."""
+        """Drain all writes, then fail the member. Otherwise md would acknowledge a write that was
+        still queued for the member, without sending it there."""
         target = self._of(array).array
 
         def drain_and_fail() -> None:
             with ExitStack() as suspended:
-                with suppress(PendingError):  # md is blocking writes already
+                with suppress(PendingError):  # md is already blocking writes.
                     suspended.enter_context(target.ranges.all_suspended())
                 target.failures.fail(device, DEVICES_S)
 
@@ -458,7 +459,7 @@ class KernelDriver:
             target.blocked.add_failed(failed)
         hasten = partial(target.failures.hasten, failed, free=free)
         key = f"hasten {target.md.dir.name}"
-        if self._workers.is_late(key):  # the call before does not know of later failures
+        if self._workers.is_late(key):  # The blocked earlier call does not know of newer failures.
             target.failures.release_awaited_gates(failed, free=free)
         else:
             await self._workers.run(key, self._hold_deadline_ms, hasten)
@@ -468,12 +469,12 @@ class KernelDriver:
         await self._run(target, lambda: target.failures.unblock(device))
 
     async def activate(self, array: ArrayId) -> None:
-        """What could not be held while a failure was pending is held before writes go on."""
+        """Admit writes, after starting any suspension that a pending failure has delayed."""
         target = self._of(array).array
         self._hold_again(target)
         await self._run(target, target.admission.activate)
         for member in target.roles.replaced():
-            with suppress(PendingError):  # the next `activate` tries again
+            with suppress(PendingError):  # The next `activate` tries again.
                 await self._run(target, partial(target.roles.vacate, member))
         await self.add_gates(array)
 
@@ -511,7 +512,7 @@ class KernelDriver:
                 return LAST_COPY_GONE.format(member.path)
         if target.md.is_old_md and not reshape:
             return ""
-        key = f"members of {target.md.dir.name}"  # what is done to the array need not wait for this
+        key = f"members of {target.md.dir.name}"  # A separate worker does not delay other calls.
         return await self._workers.run(key, self._deadline_ms, target.table.why_not_change)
 
     async def take_in(self, array: ArrayId, devices: Iterable[DeviceId]) -> None:
@@ -526,7 +527,7 @@ class KernelDriver:
         target = self._of(array).array
         await self._run(target, lambda: target.shape.set_size(size_sectors, shown_sectors))
 
-    # --- holds, reads, bits ----------------------------------------------------------------------
+    # --- suspended ranges, reads and bitmaps -----------------------------------------------------
 
     async def set_unreadable(self, array: ArrayId, unreadable: Ranges) -> None:
         target = self._of(array).array
@@ -536,19 +537,18 @@ class KernelDriver:
         target = self._of(array).array
         empty = lo_sectors >= hi_sectors
         target.ranges.held_sectors = (0, 0) if empty else (lo_sectors, hi_sectors)
-        why = (
-            target.admission.why_writes_wait
-        )  # md would wait for those writes, before 6.7 under its lock
+        # Moving the range would wait for blocked writes, before Linux 6.7 under md's lock.
+        why = target.admission.why_writes_wait
         if why and not empty:
             raise DriverError(f"array {target.md.name}: {why}")
-        if not why:  # else `activate` sees to it
+        if not why:  # Otherwise `activate` moves the range.
             await self._suspend(target)
 
     def write_count(self, array: ArrayId) -> int | None:
         return self._of(array).array.md.dir.write_count
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
-        """Reads wait too, at the gates. Those close last, so that md can finish its writes."""
+        """Suspend or resume all I/O. The error gates close last, so md can finish its writes."""
         running = self._of(array)
         running.paused = on
         if not on:
@@ -559,11 +559,11 @@ class KernelDriver:
             await self._pause_gates(running)
         if holding.done() or not running.array.table.waits_at_gate:
             await holding
-        else:  # it ends when the gates open, and that takes another call
+        else:  # The task ends only when a later call opens the error gates.
             self._in_background(running.array, holding)
 
     async def _pause_gates(self, running: _Running) -> None:
-        """An array that does not run yet has to read its bitmap first."""
+        """Pause or resume the error gates. Skip an inactive array, which must read its bitmap."""
         target = running.array
         if any(m.gate for m in target.table.members.values()) and target.md.dir.state != "inactive":
             key = f"gates of {target.md.dir.name}"
@@ -573,11 +573,11 @@ class KernelDriver:
 
     async def _hold_writes(self, target: KernelArray, on: bool) -> None:
         target.ranges.all_held = on
-        if not target.admission.why_writes_wait:  # else all wait anyway; `activate` sees to this
+        if not target.admission.why_writes_wait:  # Otherwise `activate` moves the range.
             await self._suspend(target)
 
     async def _suspend(self, target: KernelArray) -> None:
-        """An array that does not run yet takes it when it starts."""
+        """Move md's suspended range as requested. For an inactive array, `run` does so later."""
         if target.md.read_only or not target.md.dir.exists() or target.md.dir.state == "inactive":
             return
         key = f"suspended range of {target.md.dir.name}"
@@ -598,7 +598,7 @@ class KernelDriver:
             await self._suspend(target)
 
     async def _comes_back(self, key: str) -> bool:
-        """Whether it does within another deadline, now that nothing stands in its way any more."""
+        """Wait one more deadline for the late call under `key`, and return whether it has ended."""
         end_s = time.monotonic() + self._hold_deadline_ms / 1000
         while self._workers.is_late(key):
             if time.monotonic() >= end_s:
@@ -607,7 +607,8 @@ class KernelDriver:
         return True
 
     def _hold_again(self, target: KernelArray) -> None:
-        """In a task of its own: Linux 6.12 lets it return only when the array is active again."""
+        """Move the suspended range in a background task if it differs from the requested range.
+        On Linux 6.12, the move does not return until the array is active again."""
         if target.md.read_only or target.ranges.is_as_requested:
             return
         self._in_background(target, self._suspend(target))
@@ -641,7 +642,7 @@ class KernelDriver:
                 await self._block_reads(running.array)
 
     async def _block_reads(self, target: KernelArray) -> None:
-        """An array that does not run yet is blocked by `run`."""
+        """Make a spectator's reads fail. For an inactive array, `run` does so later."""
         if target.md.read_only and target.md.dir.exists() and target.md.dir.state != "inactive":
             target.reads.blocked = True
             key = f"reads of {target.md.dir.name}"
@@ -667,7 +668,7 @@ class KernelDriver:
         await self._run(target, mark)
 
     async def merge_bits(self, array: ArrayId, slot_offsets_sectors: tuple[int, ...]) -> None:
-        """What a member has missed stands in the own slot, too, for as long as md likes."""
+        """Mark the chunks that are set in these slots, and any others that md will copy."""
         target = self._writable(array)
         slot = target.bitmap.slot
         assert slot is not None
@@ -714,7 +715,7 @@ class KernelDriver:
                 running.sync = None
 
     async def _stop_copying(self, target: KernelArray, sync: KernelSync) -> None:
-        """All other hosts wait for its end: if md does not come back from that, they are told."""
+        """Stop the sync. Raise HungError if md hangs, because all other nodes are waiting."""
         try:
             await self._run(target, sync.stop)
         except AccessLateError as error:
@@ -729,7 +730,7 @@ class KernelDriver:
             return running.sync.next_dirty(from_sectors)
         return next_dirty(running.array, from_sectors)
 
-    # --- looking ---------------------------------------------------------------------------------
+    # --- status ----------------------------------------------------------------------------------
 
     def status(self, array: ArrayId) -> ArrayStatus:
         running = self._of(array)
@@ -775,7 +776,7 @@ class KernelDriver:
                 yield array, member.device, disk_counters(member.number, errors)
 
     def activity(self, array: ArrayId) -> Activity:
-        """md counts no errors. The driver sees failed writes, but no failed read of a last copy."""
+        """Return request counts. md counts no errors, so a last copy's failed reads are missing."""
         target = self._of(array).array
         place, members = target.md.dir, [*target.table.members.values()]
         counts = RequestCounts(*place.request_counts, target.failures.refused_writes, _REFUSED)
@@ -787,17 +788,16 @@ class KernelDriver:
         return tuple(self._arrays)
 
     def listen(self, events: DriverEvents) -> None:
-        """Each failure is told once: what was taken over is watched from the first listener on."""
+        """Add a listener. Inherited arrays are watched only from now on, so no report is lost."""
         self._listeners.append(events)
         unwatched, self._unwatched = self._unwatched, []
         for watch in unwatched:
             watch.start()
 
     def device_path(self, array: ArrayId) -> str:
-        """Where programs find it on this node."""
         return self._of(array).array.md.device_path
 
-    # --- the rest --------------------------------------------------------------------------------
+    # --- helpers ---------------------------------------------------------------------------------
 
     def _of(self, array: ArrayId) -> _Running:
         running = self._arrays.get(array)
@@ -824,8 +824,8 @@ def _settling(target: KernelArray) -> str:
 
 
 def _devices_first(target: KernelArray) -> Callable[[], bool]:
-    """Whether md may still come back: a disk that dies can keep it waiting for minutes. A host
-    whose md hangs is fenced, and the same disk may keep all hosts waiting."""
+    """Return a test for whether to extend a deadline. A dying disk can delay md for minutes on all
+    hosts, and each host that reported md as hung would be fenced."""
     end_s = time.monotonic() + DEVICES_S
     return lambda: (
         target.table.waits_at_gate or (time.monotonic() < end_s and target.table.waits_for_devices)
@@ -833,8 +833,8 @@ def _devices_first(target: KernelArray) -> Callable[[], bool]:
 
 
 def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
-    """As `_devices_first`, and while a failed write keeps the move inside md. Any answer gives the
-    next node its turn, and two nodes stuck there would wait for each other."""
+    """Like `_devices_first`, but also extend the deadline while a failed write blocks a range move.
+    Any reply would let the next node move its range, and two blocked nodes would deadlock."""
     end_s = time.monotonic() + DEVICES_S
     return lambda: (
         target.table.waits_at_gate
@@ -850,20 +850,19 @@ def _move_goes_on(target: KernelArray) -> Callable[[], bool]:
 
 def _assemble(array: KernelArray, paths: dict[DeviceId, str], slot: int, root: Path) -> None:
     if not _md_is_loaded(root / "module/md_mod"):
-        _load_modules()  # modprobe also waits for a load that another caller has begun
+        _load_modules()  # modprobe also waits for a load that another caller has begun.
     array.assemble(paths, slot)
 
 
 def _md_is_loaded(module: Path) -> bool:
-    """`new_array` appears before md is initialized, and writing it then crashes the kernel.
-    Only a loadable module has `holders`, and gets it before its parameters."""
+    """Return whether md is initialized. `new_array` appears earlier, and writing it then crashes
+    the kernel. A built-in md has no `holders`, and a module gets them before its parameters."""
     if not (module / "parameters/new_array").exists():
         return False
     return not (module / "holders").exists() or attribute(module, "initstate") == "live"
 
 
 def _load_modules() -> None:
-    """DriverError if this kernel has no md."""
     for module in MODULES:
         try:
             subprocess.run(["modprobe", module], check=True, capture_output=True, timeout=30)

@@ -1,8 +1,9 @@
-"""Failing a member of a kernel array, and unblocking the writes that wait for that. Blocking.
+"""Failing a member of a kernel array, and unblocking the writes that wait for the failure.
 
-md acknowledges writes that miss a faulty member. So a gated member is set faulty only once no node
-uses it; until then its closed gate holds them (`failure.py`). A member without a gate is set faulty
-when its I/O has returned, or when all other nodes are about to do the same.
+No node may read a member that has missed an acknowledged write, and md acknowledges writes that
+miss a faulty member. A member with an error gate is therefore set faulty only once no node uses it.
+Until then the closed gate holds its I/O (`failure.py`). A member without a gate is set faulty when
+its I/O has returned, or when all other nodes are about to do the same.
 """
 
 import threading
@@ -26,9 +27,9 @@ from mdcluster.md.kernel.state import TRY_S, ArrayDevice
 from mdcluster.md.kernel.table import MemberTable
 
 BAD_BLOCKS_MAX = 512
-"""MAX_BADBLOCKS of include/linux/badblocks.h."""
+"""The capacity of md's bad block list (MAX_BADBLOCKS of include/linux/badblocks.h)."""
 STUCK_S = 1.0
-"""After which a closed gate is released although other nodes are still applying the failure."""
+"""How long a closed error gate waits for other nodes that are still applying the failure."""
 
 
 @dataclass(eq=False)
@@ -40,14 +41,14 @@ class Failures:
     blocked: BlockedWrites
     freezer: Freezer
     reads: ReadPolicy
-    bitmap: Bitmap  # unused, but part of the released signature
-    refused_writes: int = 0  # how often a last copy's failed writes were let go
+    bitmap: Bitmap  # unused; kept so that the constructor stays compatible
+    refused_writes: int = 0  # how often writes that failed on a last copy were unblocked
 
     def committed(self, state: ArrayState) -> None:
-        """Close the gates of members that this state has dropped. Never waits.
+        """Close the error gates of members that `state` has dropped. This method never waits.
 
-        Left to `fail`: a member that md needs until another is taken in, and one that is split off,
-        which must get the writes in flight.
+        Two kinds of member are left to `fail`: a member that md needs until its successor is in
+        sync, and a member that is split off, which must still get the writes in flight.
         """
         in_use = {m.device for m in state.writable}
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
@@ -63,9 +64,9 @@ class Failures:
                 member.gate.handle(Event.COMMITTED_FAULTY)
 
     def fail(self, device: DeviceId, drain_s: float) -> None:
-        """Stop using a member. With a gate, that closes, and md learns of it in `unblock`.
+        """Stop using a member. Its error gate closes, and `unblock` later sets it faulty in md.
 
-        Without a gate: `faulty`, once its I/O has returned; `hasten`, or drain_s, end that wait.
+        A member without a gate is set faulty here, after its I/O, `hasten` or at most `drain_s`.
         """
         member = self.table.attached(device)
         if member.failed and "faulty" in member.dir.flags:
@@ -85,8 +86,8 @@ class Failures:
         self.table.mark_failed(member)
         self.record.save()
         member.set_changing(False)
-        # Also if md failed it by itself: the sync thread may be waiting for a failed write, and
-        # `hasten` can end that wait only while this commit is being applied.
+        # Stop the sync even if md has already failed the member. The sync thread may be waiting for
+        # a failed write, and `hasten` can end that wait only while this commit is being applied.
         if self.freezer.syncing:
             self.freezer.freeze()
         if "faulty" in member.dir.flags:
@@ -105,8 +106,8 @@ class Failures:
         self.reads.guard_reads()
 
     def _block_writes(self, member: Attached) -> None:
-        """raid10 heeds `blocked` only on its first roles, whichever members a write goes to
-        (raid10.c, wait_blocked_dev). So one of those stands in for a later one."""
+        """Set `blocked` on the member. raid10 checks that flag only on its first roles, for any
+        write (raid10.c, wait_blocked_dev), so one of those members is blocked as a stand-in."""
         member.dir.write("state", "blocked")
         copies = self.md.geometry.copies
         if self.md.state.level == 10 and member.entry.role >= copies:
@@ -129,7 +130,8 @@ class Failures:
                 self.record.save()
 
     def report(self, member: Attached) -> None:
-        """It has failed where md does not see it: told like any other, and pending until then."""
+        """Begin the failure of a member on which the driver's own I/O has failed. md has not seen
+        the error, so this closes the error gate or blocks writes, and `Watch` reports that."""
         if member.gate and not answers(member.disk):
             member.gate.trip()
         elif not self.table.is_last_good(member):
@@ -138,18 +140,18 @@ class Failures:
 
     @staticmethod
     def _is_waited_for(member: Attached) -> bool:
-        """What was in flight to a device that is gone may still return, and nothing shows it; nor
-        does anything while it has no path."""
+        """Return whether the member may have writes in flight. The kernel cannot count those for a
+        device that is gone or has no path."""
         place = member.dir
         unknown = not member.gate and (place.is_gone or place.has_no_path)
         waits = unknown or place.writes_in_flight > 0
         return waits and "faulty" not in place.flags
 
     def hasten(self, failed: frozenset[DeviceId], *, free: bool) -> None:
-        """`fail` waits for these no longer; to set them faulty takes no lock."""
+        """Stop waiting for the failed members' I/O. `free` means that no other node uses them."""
         members = [m for m in self.table.members.values() if m.device in failed]
         gated = [m for m in members if m.gate and _may_release(m.gate, everywhere=free)]
-        if self.blocked.md_waits:  # `faulty` would block writes until md's lock is free
+        if self.blocked.md_waits:  # Setting `faulty` would block writes until md's lock is free.
             self.release_awaited_gates(failed, free=free)
             if free or gated:
                 self.blocked.release(failed)
@@ -161,14 +163,14 @@ class Failures:
                 self.md.set_faulty(member.md_number)
 
     def release_awaited_gates(self, failed: frozenset[DeviceId], *, free: bool) -> None:
-        """Release these members' gates if md waits under its lock for their I/O. Never waits."""
+        """Release these members' error gates if md waits for their I/O under its lock."""
         for member in list(self.table.members.values()) if self.blocked.md_waits else ():
             gate = member.gate
             if gate and member.device in failed and _may_release(gate, everywhere=free):
                 gate.release()
 
     def _release_early(self, member: Attached) -> None:
-        """A step ahead of `unblock` waits for I/O that the gate holds."""
+        """Release an error gate before `unblock`, because an earlier step waits for its I/O."""
         with self.admission.releasing:
             if not self.table.is_last_good(member):
                 self.table.mark_failed(member)
@@ -179,8 +181,10 @@ class Failures:
                 member.dir.write("state", "-blocked")
 
     def _release_gate(self, member: Attached) -> None:
-        """`faulty` first, so that md does not retry the held writes sector by sector. But if the
-        other copy is failing too, md must record which writes this one lacks: see `copy.complete`.
+        """Set the member faulty and release its error gate.
+
+        `faulty` comes first, so that md does not retry the held writes sector by sector. If a
+        mirror is failing too, the release comes first, so that md records the missed writes.
         """
         assert member.gate is not None
         if any(m.in_outage for m in self.table.members.values() if m is not member):
@@ -197,10 +201,10 @@ class Failures:
             member.gate.release()
 
     def unblock(self, device: DeviceId) -> None:
-        """`-blocked`; the last good member's failed writes are let go, and fail.
+        """Clear md's `blocked` flag of a member. Writes that a last good member refused now fail.
 
-        What md remembers as failed is dealt with first, of a faulty member as well: a raid10 would
-        else wait for it in each later write to that block (raid10.c, wait_blocked_dev).
+        md's record of write errors is cleared first, for a faulty member too. Otherwise a raid10
+        would wait in each later write to those blocks (raid10.c, wait_blocked_dev).
         """
         member = self.table.members.get(device)
         if member is None:
@@ -214,7 +218,7 @@ class Failures:
             raise DriverError(
                 f"array {self.md.name}: {member.path} is not faulty; its writes stay blocked"
             )
-        if status.faulty and not member.failed:  # md has done it by itself
+        if status.faulty and not member.failed:  # md has failed the member by itself.
             self.table.mark_failed(member)
             self.reads.guard_reads()
             if member.gate:
@@ -223,18 +227,18 @@ class Failures:
             self.refused_writes += status.unacknowledged_errors > 0
             if member.gate:
                 member.gate.refused()
-            self.blocked.release_last_copy()  # before 6.7 md's lock is needed for what follows
+            self.blocked.release_last_copy()  # Before Linux 6.7, the next steps need md's lock.
             self._report_diverged(member)
             self._acknowledge(member)
-        # With this flag md would leave the member out of every later write to a bad block.
+        # With `write_error` set, md would leave the member out of later writes to its bad blocks.
         member.dir.write("state", "-write_error")
         member.dir.write("state", "-blocked")
         member.unblocks += 1
         self._end_standing_in()
 
     def _report_diverged(self, last: Attached) -> None:
-        """A recovering mirror may have taken the write that fails now, where the recovery has
-        already passed. A bit does not help: it goes when this node stops the array cleanly."""
+        """Fail the recovering mirrors of `last`, which may have taken a write that it refused. A
+        bitmap bit would not help, since it is lost when this node stops the array cleanly."""
         if "write_error" not in last.dir.flags:
             return
         roles = {x for group in self.md.geometry.groups if last.entry.role in group for x in group}
@@ -243,8 +247,8 @@ class Failures:
                 self.report(member)
 
     def _acknowledge(self, member: Attached) -> None:
-        """All its bad blocks; one read shows a page of them, and md remembers BAD_BLOCKS_MAX.
-        More may come meanwhile: none is acknowledged before it is complete."""
+        """Acknowledge all bad blocks of the member, each after copying the missed writes to it. One
+        read shows only a page of md's list, and new entries may appear meanwhile."""
         for _ in range(BAD_BLOCKS_MAX):
             extents = member.dir.unacknowledged
             self.blocked.complete(member, extents)
@@ -255,14 +259,14 @@ class Failures:
 
 
 def _forbid_rewrites(faulty: Attached) -> None:
-    """md would mend the reads that fail at the gate by writing to a recovering mirror, which could
-    undo another host's write and so fails that mirror. Not with `failfast` (handle_read_error).
+    """Set `failfast`, so that md does not rewrite the reads that fail at the error gate.
 
-    The flag needs md's lock, whose holder may be waiting for this very gate.
+    md would write them to a recovering mirror (handle_read_error), which could undo another host's
+    write. The flag is set in a thread: it needs md's lock, whose holder may wait for this gate.
     """
 
     def set_failfast() -> None:
-        with suppress(DriverError):  # it has been removed meanwhile
+        with suppress(DriverError):  # The member has been removed meanwhile.
             faulty.set_flag("failfast", "failfast", on=True)
 
     thread = threading.Thread(target=set_failfast, name="failfast", daemon=True)
@@ -271,8 +275,8 @@ def _forbid_rewrites(faulty: Attached) -> None:
 
 
 def _may_release(gate: Gate, *, everywhere: bool) -> bool:
-    """Whether md may see the errors of a member whose failure is committed. everywhere: all other
-    nodes have applied that; otherwise they are at it, and have closed their gates already."""
+    """Return whether md may see the errors of a member whose failure is committed. All other nodes
+    have closed their error gates, and `everywhere` means that they have also applied the commit."""
     if gate.phase is Phase.ISOLATED:
         return everywhere or gate.phase_age_s >= STUCK_S
     return gate.failure.in_outage and (everywhere or gate.failure.reported)

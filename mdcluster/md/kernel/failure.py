@@ -1,7 +1,15 @@
-"""The failure handling of one gated member, as a state machine. Pure: no I/O and no clock.
+"""The state machine of one member's error gate. It does no I/O and reads no clock.
 
-md must not see a path error before every node has stopped using the member. Until then the gate
-holds the failed I/O, and retries it whenever the member answers a probe.
+Guarantee: md sees no path error of a mirrored member until every node has stopped using the member.
+Otherwise md would acknowledge writes that miss a disk from which other nodes still read.
+
+* A path error closes the gate (`OUTAGE`), which retries the I/O whenever the disk answers a probe.
+* A committed failure keeps the gate closed (`ISOLATED`). md gets the errors only after the other
+  nodes have closed their gates too (`RELEASED`). No transition leads back from these two phases.
+* Only a last copy passes errors without a commit (`PASSING`, `FAILING`). It has no mirror on which
+  the write could succeed, so the application gets the error.
+* A node that is leaving the array releases its gates without a commit, but only while no
+  application write is in flight.
 """
 
 from collections.abc import Sequence
@@ -10,21 +18,21 @@ from enum import Enum, auto
 from typing import Final
 
 SLOW_PROBE_MS: Final = 2000
-"""A probe that takes longer than this and than the retry time shows an outage, even if it works."""
+"""A successful probe still counts as an outage if it exceeds both this and the retry time."""
 PASSING_MS: Final = 30_000
-"""For this long after one error of the last copy, the next ones pass without a retry time: md
-retries a failed request sector by sector."""
+"""For this long after an error of the last copy has reached md, further errors skip the retry time.
+md retries a failed request sector by sector, and each sector would otherwise wait."""
 
 
 class Phase(Enum):
     IN_USE = auto()
     OUTAGE = auto()
     RETRYING = auto()
-    PASSING = auto()  # the last copy answers, but refuses some requests: those fail
-    FAILING = auto()  # the last copy is unreachable, and the policy is to fail its I/O
-    INHERITED = auto()  # an earlier daemon left the gate closed; only a commit tells why
-    ISOLATED = auto()  # its failure is committed; other nodes may still read it
-    RELEASED = auto()  # no node uses it, so md may see errors
+    PASSING = auto()  # The last copy answers but refuses some requests, and those requests fail.
+    FAILING = auto()  # The last copy is unreachable, and the policy is to fail its I/O.
+    INHERITED = auto()  # An earlier daemon left the gate closed. The next commit shows why.
+    ISOLATED = auto()  # The member's failure is committed, but other nodes may still read it.
+    RELEASED = auto()  # No node uses the member, so md may see errors.
 
 
 class Event(Enum):
@@ -40,12 +48,12 @@ class Event(Enum):
 
 
 class Position(Enum):
-    """What the gate does with I/O."""
+    """The way in which an error gate treats I/O."""
 
     OPEN = auto()
     CLOSED = auto()
     RETRY = auto()
-    PASS = auto()  # one retry, whose errors reach md
+    PASS = auto()  # The I/O is retried once, and its errors reach md.
     ERROR = auto()
 
 
@@ -84,7 +92,7 @@ INHERITED_AS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class GatePolicy:
-    """`[policy] path_retry_ms`, and whether `no_path` is "queue"."""
+    """The settings `[policy] path_retry_ms` and `no_path`. `queue` means `no_path = "queue"`."""
 
     retry_ms: int = 5000
     queue: bool = True
@@ -112,13 +120,13 @@ class Reachability:
 class MemberFailure:
     policy: GatePolicy
     phase: Phase = Phase.IN_USE
-    entered_ms: int = 0  # the present phase
+    entered_ms: int = 0  # when the current phase began
     outage_ms: int = 0  # when the retry time began to run
-    retried: bool = False  # in this outage
-    reported: bool = False  # the cluster is deciding on its failure
+    retried: bool = False  # A retry has already failed in this outage.
+    reported: bool = False  # The member's failure has been proposed to the cluster.
     passing_until_ms: int = 0
-    leaving: bool = False  # this node is leaving the array, and proposes nothing
-    paused: bool = False  # this node has no I/O lease
+    leaving: bool = False  # This node is leaving the array, and proposes no failure.
+    paused: bool = False  # This node has no I/O lease.
 
     @property
     def position(self) -> Position:
@@ -131,7 +139,7 @@ class MemberFailure:
         return self.phase in (Phase.OUTAGE, Phase.RETRYING, Phase.PASSING)
 
     def on(self, event: Event, now_ms: int) -> bool:
-        """False if the event means nothing in this phase."""
+        """Apply `event`. Return False if the current phase has no transition for it."""
         phase = TRANSITIONS[self.phase].get(event)
         if phase is None:
             return False
@@ -145,14 +153,14 @@ class MemberFailure:
     def after_probe(
         self, now_ms: int, own: Reachability, *, is_last: bool, gone: bool = False
     ) -> Event | None:
-        """What follows from the member's latest probe. is_last: md has no other copy of some of its
-        data. gone: the host has lost the device, so waiting cannot help."""
+        """Return the event that follows from the member's latest probe, if any. `is_last` means
+        that some of its data has no other copy, and `gone` that the host has deleted the device."""
         if self.paused or (own.last_ms <= self.entered_ms and not gone):
             return None
         retry_ms, answers = self.policy.retry_ms, own.lasted(0) and not gone
         is_over = now_ms >= self.outage_ms + retry_ms
         if self.phase is Phase.OUTAGE and is_last:
-            # A disk that answers, and still refuses some request, has no outage to wait out.
+            # If the disk answers probes but still refuses a request, waiting longer cannot help.
             refuses = is_over and self.retried and own.lasted(retry_ms)
             if answers and (refuses or now_ms < self.passing_until_ms):
                 self.passing_until_ms = now_ms + PASSING_MS
@@ -164,11 +172,10 @@ class MemberFailure:
     def is_due(
         self, now_ms: int, own: Reachability, mirrors: Sequence[Sequence[Reachability]]
     ) -> bool:
-        """Whether to propose the failure now. mirrors: for each part of the member's data, the
-        other members that have it.
+        """Return whether to propose the member's failure now.
 
-        They must have answered for the whole retry time. Otherwise an outage of all storage would
-        fail whichever member returns last.
+        `mirrors` lists the other copies of each part of its data. A copy of each part must have
+        answered for the whole retry time, or a total outage would fail the last member to return.
         """
         retry_ms = self.policy.retry_ms
         if self.phase is not Phase.OUTAGE or self.reported or now_ms < self.outage_ms + retry_ms:
@@ -179,6 +186,6 @@ class MemberFailure:
         return answered or not self.policy.queue
 
     def refused(self, now_ms: int) -> None:
-        """The cluster keeps the member: it has become the last copy since it was reported."""
+        """Restart the retry time. The cluster keeps the member, which has become the last copy."""
         if self.reported:
             self.reported, self.outage_ms = False, now_ms

@@ -1,4 +1,4 @@
-"""Flushes the write caches of several devices at once. Blocking."""
+"""Flushing the write caches of several devices in parallel."""
 
 import os
 import threading
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 
 def flush_all(paths: Sequence[str]) -> str:
-    """Why one of them was not flushed, or ''. Returns when all have answered."""
+    """Flush all devices, wait for them, and return the reason for the first failure, or ''."""
     problems = dict.fromkeys(paths, "not flushed")
 
     def flush(path: str) -> None:
@@ -21,7 +21,7 @@ def flush_all(paths: Sequence[str]) -> str:
         else:
             problems[path] = ""
 
-    # Daemon threads, so that a disk that hangs does not keep the process from exiting.
+    # These are daemon threads, so that a hanging disk does not keep the process from exiting.
     threads = [threading.Thread(target=flush, args=(path,), daemon=True) for path in paths[1:]]
     for thread in threads:
         thread.start()

@@ -1,7 +1,7 @@
-"""Detects members whose cache flushes fail, and gates that do not pass flushes on.
+"""Detection of members whose cache flushes fail, and of error gates that drop flushes.
 
-md discards the result of a flush (md_end_flush in drivers/md/md.c), so the daemon sends its own
-to every member that was written since the last one.
+md discards the result of a flush (md.c, md_end_flush). The daemon therefore periodically flushes
+every member that was written since its last flush.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ from mdcluster.workers import AccessLateError, Workers
 log = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
-"""Shorter than the time for which md keeps the bitmap bit of a completed write."""
+"""The time between flushes. md must keep the bitmap bit of a completed write longer than this."""
 
 
 class FlushMonitor:
-    """One task for all arrays. A member that hangs delays no other."""
+    """The task that flushes the members of all arrays. A hanging member delays no other member."""
 
     def __init__(
         self,
@@ -77,13 +77,13 @@ class FlushMonitor:
             if not why:
                 await self._check_gate(array, member)
         except AccessLateError:
-            return  # no verdict: a device that hangs is handled elsewhere
+            return  # A timeout is no proof of failure. A hanging disk is handled elsewhere.
         finally:
             del self._flushing[member]
         self._flushed_sectors[member] = sectors
         if not (why and _in_use(member) and member in array.table.members.values()):
             return
-        status = status_of(member)  # what md has noticed, the watcher reports
+        status = status_of(member)  # `Watch` reports the failures that md has noticed.
         if array in self._arrays() and not (status.faulty or status.blocked):
             self._report(array.md.state.uuid, member.device, why)
 
@@ -97,7 +97,7 @@ class FlushMonitor:
             log.warning("%s has turned its write cache on; reloading its error gate", member.path)
             try:
                 await reload(array)
-            except DriverError as error:  # the next write leads to another attempt
+            except DriverError as error:  # The next write leads to another attempt.
                 log.error("%s does not get the array's flushes yet: %s", member.path, error)
 
 
@@ -106,7 +106,7 @@ def _in_use(member: Attached) -> bool:
 
 
 class _WriteCounters:
-    """Holds each member's `stat` open, and parses it only when it has changed."""
+    """A cache that keeps each member's `stat` file open, and parses it only after a change."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -114,11 +114,11 @@ class _WriteCounters:
         self._last: dict[Attached, tuple[bytes, int | None]] = {}
 
     def read(self, members: Collection[Attached]) -> dict[Attached, int | None]:
-        """Sectors written; None for a member whose I/O the kernel does not count."""
+        """Return the sectors written to each member, or None if the kernel does not count them."""
         written = {}
         with self._lock:
             for member in members:
-                with suppress(OSError, DriverError):  # it is being removed
+                with suppress(OSError, DriverError):  # The member is being removed.
                     written[member] = self._sectors(member)
             for member in self._fds.keys() - written:
                 os.close(self._fds.pop(member))
@@ -138,6 +138,6 @@ class _WriteCounters:
 
 
 def _flush(member: Attached) -> str:
-    """Past its gate: a daemon that waits there cannot exit, and only the next one could open it.
-    Path errors are left to the gate, which holds md's own flushes."""
+    """Flush the disk below the error gate, since a daemon that blocked in the gate could not exit.
+    Path errors are ignored here, because the gate holds md's own flushes."""
     return flush(member.path, member.number, only=REJECTED if member.gate else None)

@@ -1,7 +1,7 @@
-"""Keeps a kernel array frozen, except during a sync that the cluster has asked for. Blocking.
+"""Keeping a kernel array frozen, except during a sync that the cluster has requested.
 
-Another program's write to `sync_action` (Debian's checkarray) copies nothing: `sync_max` rests at
-0. While it is raised, `sync_action` is read-only, because md would restart below the window.
+Another program, such as Debian's checkarray, may write to `sync_action`. md then copies nothing, as
+`sync_max` is 0. During a sync `sync_action` is read-only, since md would restart below the window.
 """
 
 import logging
@@ -26,21 +26,20 @@ class Freezer:
     table: MemberTable
     blocked: BlockedWrites
     syncing: bool = False
-    _frozen: bool = False  # by this driver; anybody can undo it in sysfs
+    _frozen: bool = False  # This driver froze the array. Any program can undo that in sysfs.
     _thawing: threading.Lock = field(default_factory=threading.Lock)
 
     def freeze(self) -> None:
-        """Nothing is copied any more when it returns, and nothing begins.
+        """Stop any sync, and keep md from starting another.
 
-        md's thread may wait for a write that has failed (raid10.c, raise_barrier): `hasten` lets
-        it go, but for what is decided here.
+        md's sync thread may be waiting for a failed write (raid10.c, raise_barrier). This method
+        unblocks the writes that a last copy has refused, and `hasten` unblocks the others.
         """
         run_in_thread(self._freeze, self.blocked.release_last_copy)
 
     def _freeze(self) -> None:
-        """It is told again while anything runs: by Linux 6.1 a sync whose thread is just being
-        started is overlooked (md.c, action_store: del_work is not pending while it is carried out),
-        and would go on as soon as sync_max is raised for the next one."""
+        """Write "frozen" until no sync runs. Linux 6.1 misses a sync thread that is just starting
+        (md.c, action_store), and that thread would copy as soon as `sync_max` is raised again."""
         with self.blocked.md_waiting():
             set_writable(self.md.dir.path / "sync_action", True)
             self.md.dir.write("sync_action", "frozen")
@@ -52,7 +51,7 @@ class Freezer:
 
     @property
     def was_unfrozen(self) -> bool:
-        """By another program."""
+        """Whether another program has unfrozen the array."""
         at_rest = self._frozen and not (self.md.read_only or self.md.shut)
         return at_rest and self.md.dir.read("sync_action") != "frozen"
 
@@ -68,7 +67,7 @@ class Freezer:
 
     @contextmanager
     def thawed_by_md(self) -> Iterator[None]:
-        """md unfreezes an array that it stops or makes read-only: that is no foreign write."""
+        """Enclose a stop or a change to read-only, during which md itself unfreezes the array."""
         frozen, self._frozen = self._frozen, False
         try:
             yield
@@ -77,7 +76,7 @@ class Freezer:
             raise
 
     def claim_sync(self) -> None:
-        """Before md is set up for a sync of ours, which `freeze` ends."""
+        """Announce a sync of this driver, so that `refreeze` leaves md alone until `freeze`."""
         self.refreeze()
         with self._thawing:
             self._frozen = False

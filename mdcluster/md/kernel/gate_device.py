@@ -1,4 +1,4 @@
-"""The device-mapper devices of one member's error gate. Blocking; no decisions.
+"""The device-mapper devices of one member's error gate. `failure.py` makes the decisions.
 
     md -> gate (multipath) -> member                      the main path
                            -> park (linear) -> member     failed, except in an outage
@@ -7,9 +7,9 @@ A path error fails the main path, and the gate queues the I/O instead of returni
 needs no daemon. But a queueing gate keeps a CPU busy, so the daemon then moves the I/O into the
 suspended park device.
 
-The gate itself is steered only by messages, which are atomic and wait for no I/O. It is never
-suspended while md must not see errors: dm-multipath stops queueing when a suspend is interrupted,
-so killing the daemon would let them through.
+The gate itself is controlled only by messages, which are atomic and wait for no I/O. It is never
+suspended while md must not see errors. dm-multipath stops queueing when a suspend is interrupted,
+so killing the daemon would let the errors through.
 """
 
 import errno
@@ -29,11 +29,12 @@ from mdcluster.md.kernel.sysfs import SYS
 REMOVE_S: Final = 3.0
 """How long a removal waits for a program that has the device open."""
 BLOCKING_S: Final = 0.01
-"""A suspend blocks new I/O right after it has turned queueing off."""
+"""The time that a suspend gets to block new I/O after it has turned queueing off."""
 
 
 class GateDevice:
-    """member: its major and minor number, which name the gate: a disk is in one array at most."""
+    """The device-mapper devices of one error gate. They are named after `member`, the disk's major
+    and minor number, which is unique because a disk belongs to at most one array."""
 
     def __init__(self, member: tuple[int, int]) -> None:
         self.member = member
@@ -41,7 +42,7 @@ class GateDevice:
         self._gate = DmDevice(name)
         self._park = DmDevice(f"{name}-park")
         self._shim = DmDevice(f"{name}-path")
-        self._main = self._side = ""  # the two paths, as MAJOR:MINOR
+        self._main = self._side = ""  # the main path and the park path, as MAJOR:MINOR
         self._sectors = 0
         self.number = (0, 0)
 
@@ -53,12 +54,12 @@ class GateDevice:
     def member_is_gone(self) -> bool:
         return not _sysfs(_text(self.member)).exists()
 
-    # --- coming and going ----------------------------------------------------------------------
+    # --- creation and removal ------------------------------------------------------------------
 
     def create(self, member_path: str) -> None:
-        """An open gate, in place of one that an earlier array left behind."""
+        """Create an open error gate, replacing any that an earlier array has left on this disk."""
         self.remove(deferred=False)
-        try:  # device-mapper would share the member with its other devices, such as LVM's
+        try:  # Check that the disk is unused, since device-mapper would share it with LVM.
             os.close(os.open(member_path, os.O_RDONLY | os.O_EXCL | os.O_CLOEXEC))
         except OSError as error:
             raise DriverError(f"{member_path} cannot be used: {error.strerror}") from None
@@ -73,18 +74,19 @@ class GateDevice:
             raise
 
     def find(self) -> None:
-        """Look up the devices that a daemon has made."""
+        """Look up the device numbers and size of an existing error gate."""
         self.number = self._gate.status().number
         self._sectors = int(attribute(_sysfs(_text(self.number)), "size") or 0)
         self._side = _text(self._park.status().number)
         self._main = _text(self._shim.status().number if self._shim.exists() else self.member)
 
     def adopt(self, *, faulty: bool) -> Position:
-        """Take over the devices of an earlier daemon; returns how they stand. faulty: for md."""
+        """Take over an earlier daemon's error gate, and return whether it is open, closed or
+        failing I/O. `faulty` means that md has already failed the member."""
         self.find()
         table = self._gate.status(table=True)
         queues = "queue_if_no_path" in table.words
-        if table.suspended:  # killed in `pass_errors`
+        if table.suspended:  # The earlier daemon was killed in `pass_errors`.
             self.arm()
         elif faulty and not queues:
             self.drop_parked()
@@ -95,12 +97,12 @@ class GateDevice:
             if self._park.status().target == "error":
                 self._reset_park()
             return Position.CLOSED
-        self.open(retry=False)  # it may have died halfway through this
+        self.open(retry=False)  # The earlier daemon may have died while it was opening the gate.
         self.unpark()
         return Position.OPEN
 
     def remove(self, *, deferred: bool = True) -> None:
-        """deferred: a device that stays open goes at its last close; otherwise DmError."""
+        """Remove the devices. A busy device raises DmError, or with `deferred` goes when closed."""
         if self._park.exists() and self._park.status().suspended:
             self.drop_parked()
         end_s = time.monotonic() + REMOVE_S
@@ -118,41 +120,42 @@ class GateDevice:
         return _text(device.status().number)
 
     def _uuid(self, device: DmDevice) -> str:
-        """In the form of LVM's internal volumes, which LVM, blkid and fdisk do not read."""
+        """Return a UUID like those of LVM's internal volumes, which LVM, blkid and fdisk skip."""
         major, minor = self.member
         kind = "gate" if device is self._gate else device.name.rpartition("-")[2]
         return f"LVM-{f'mdcluster{major:04}{minor:07}':0<64}-{kind}"
 
-    # --- messages: these never wait ------------------------------------------------------------
+    # --- device-mapper messages, which never wait for I/O --------------------------------------
 
     def failed_paths(self) -> tuple[bool, bool]:
-        """Whether the main path has failed, and whether the path to the park device has."""
+        """Return whether the main path has failed, and whether the park path has failed."""
         words = self._gate.status().words
         main, side = (words[words.index(path) + 1] == "F" for path in (self._main, self._side))
         return main, side
 
     def close(self) -> None:
-        """From now on no new request reaches the member."""
+        """Fail both paths, so that no new request reaches the member."""
         self._gate.message(f"fail_path {self._side}")
         self._gate.message(f"fail_path {self._main}")
 
     def open(self, *, retry: bool) -> None:
-        """retry: leave the park path active, so that it shows an error of a parked request."""
+        """Let I/O reach the member again. `retry` keeps the park path active, so that an error of
+        a parked request shows as a failure of that path."""
         self._gate.message(f"reinstate_path {self._main}")
         self._gate.message("switch_group 1")
         if not retry:
             self._gate.message(f"fail_path {self._side}")
 
     def fail_io(self) -> None:
-        """Return errors for all I/O that is not parked."""
+        """Make all I/O fail, except for the requests that wait in the park device."""
         self.close()
         self._gate.message("fail_if_no_path")
 
     def park(self) -> None:
-        """After `suspend_park`."""
+        """Send the queued I/O into the park device. Call `suspend_park` first."""
         self._gate.message(f"reinstate_path {self._side}")
 
-    # --- these may wait for the member ---------------------------------------------------------
+    # --- calls that may wait for the member's I/O ----------------------------------------------
 
     @property
     def retry_in_flight(self) -> bool:
@@ -162,7 +165,7 @@ class GateDevice:
         self._park.suspend()
 
     def begin_standby(self) -> None:
-        """Let an open gate park its I/O by itself at the next path error, without a daemon."""
+        """Let an open gate move its I/O to the park device at a path error, without a daemon."""
         self.suspend_park()
         self.park()
 
@@ -171,18 +174,18 @@ class GateDevice:
         self.unpark()
 
     def unpark(self) -> None:
-        """Send the parked requests to the member."""
+        """Resume the park device, which sends its waiting requests to the member."""
         self._park.resume()
 
     def drop_parked(self) -> None:
-        """Return errors for the parked requests. Empty flushes succeed."""
+        """Fail the requests that wait in the park device. Empty flushes succeed."""
         if self._park.status().suspended:
             self._park.set_table(self._sectors or 1, "error")
 
     def pass_errors(self) -> None:
-        """Retry the parked requests once, and give md the result of each. Ends with an open gate.
+        """Retry the parked requests once, give md the result of each, and open the gate.
 
-        With every path failed, all new requests would fail too; the suspend keeps them out.
+        The gate is suspended meanwhile, because new requests would fail while all paths are failed.
         """
         with ThreadPoolExecutor(1) as pool:
             suspending = pool.submit(self._gate.suspend)
@@ -203,12 +206,13 @@ class GateDevice:
 
     @property
     def drops_flushes(self) -> bool:
-        """A mapped device keeps the cache mode that its member had when its table was loaded."""
+        """Whether the gate drops flushes that the disk needs. A mapped device keeps the cache mode
+        that its disk had when the table was loaded."""
         modes = [write_cache(_sysfs(_text(number))) for number in (self.member, self.number)]
         return modes == ["write back", "write through"]
 
     def grow(self) -> None:
-        """To the member's present size and cache mode. Only of an open gate without writes."""
+        """Adopt the disk's current size and cache mode. The gate must be open, with no writes."""
         self._sectors = self.member_sectors
         self._reset_park()
         if self._shim.exists():
@@ -235,7 +239,7 @@ class GateDevice:
 
 
 def remove_unused_gates() -> None:
-    """Those of arrays that were stopped while no daemon ran; they keep the members claimed."""
+    """Remove the error gates of arrays that were stopped without a daemon. They lock the disks."""
     names = {attribute(device, "dm/name"): device for device in SYS.glob("block/dm-*")}
     for name in names:
         major, _, minor = name.removeprefix(GATE_PREFIX).removesuffix("-park").partition("_")

@@ -1,7 +1,7 @@
-"""Error gates at work: they follow `failure.py`, and probe the members during an outage. Blocking.
+"""The threads that run the error gates' state machines and probe disks during an outage.
 
-One thread per host waits for device-mapper events. A gate has threads of its own only during an
-outage.
+`failure.py` has the states and the safety argument. One thread per host waits for device-mapper
+events. A gate has its own threads only during an outage.
 """
 
 import logging
@@ -34,9 +34,9 @@ from mdcluster.metadata.superblock import BLOCK, SUPER_OFFSET_BYTES
 log = logging.getLogger(__name__)
 
 TICK_S: Final = 0.25
-"""Between two probes, and two retries."""
+"""The time between two probes, and between two retries."""
 _DARK_TICK_S: Final = 1.0
-"""The same once no disk has answered for `_DARK_AFTER_S`: failing reads cost much CPU time."""
+"""The slower tick once no disk has answered for `_DARK_AFTER_S`. Failing reads cost CPU time."""
 _DARK_AFTER_S: Final = 2.0
 MODULES: Final = ("dm_multipath", "dm_round_robin")
 
@@ -47,11 +47,11 @@ class Disk(NamedTuple):
 
 
 Mirrors = Callable[[], Sequence[Sequence[Disk]]]
-"""For each part of a member's data, the other members that have it."""
+"""A function that lists, for each part of a member's data, the other disks that have a copy."""
 
 
 def has_multipath() -> bool:
-    """Whether this kernel can have error gates. Loads nothing."""
+    """Return whether this kernel supports error gates, without loading any module."""
     return (SYS / "module/dm_multipath").exists() or _modprobe("--dry-run")
 
 
@@ -64,14 +64,14 @@ def _modprobe(*options: str) -> bool:
 
 
 def answers(disk: Disk) -> bool:
-    """Whether the disk can be read, past its gate."""
+    """Return whether the disk can be read directly, bypassing its error gate."""
     try:
         fd = os.open(disk.path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
     except OSError:
         return False
     try:
         with mmap.mmap(-1, BLOCK) as buffer:
-            for offset in (SUPER_OFFSET_BYTES, 0):  # one bad sector is no outage
+            for offset in (SUPER_OFFSET_BYTES, 0):  # A single bad sector is not an outage.
                 with suppress(OSError):
                     os.preadv(fd, [buffer], offset)
                     return os.fstat(fd).st_rdev == os.makedev(*disk.number)
@@ -81,7 +81,7 @@ def answers(disk: Disk) -> bool:
 
 
 class _Probe:
-    """Reads a disk in the background, one request at a time."""
+    """A background test of whether a disk can be read, with one request at a time."""
 
     def __init__(self, disk: Disk, retry_ms: int, done: Callable[[], None] = lambda: None) -> None:
         self.seen = Reachability()
@@ -102,7 +102,8 @@ class _Probe:
 
 
 class Gate:
-    """One member's gate. Its owner sets `mirrors`, `is_last`, and `on_due` for each report."""
+    """One member's error gate. `MemberTable.add` sets its callbacks: `mirrors`, `is_last`, and
+    `on_due`, which is called when the member's failure should be proposed."""
 
     def __init__(self, disk: Disk, device: GateDevice, policy: GatePolicy, at: Position) -> None:
         self.disk, self.device = disk, device
@@ -115,7 +116,7 @@ class Gate:
         self._at = at
         self._parked = False
         self._own = _Probe(disk, policy.retry_ms)
-        self._lock = threading.Lock()  # for the state and messages; never held while waiting
+        self._lock = threading.Lock()  # This guards state and messages, and is never held over I/O.
         self._moving = threading.Lock()
         self._wake = threading.Event()
         self._tended = False
@@ -130,10 +131,10 @@ class Gate:
     def phase_age_s(self) -> float:
         return (_now_ms() - self.failure.entered_ms) / 1000
 
-    # --- these never wait ----------------------------------------------------------------------
+    # --- calls that never wait for I/O ---------------------------------------------------------
 
     def handle(self, event: Event) -> None:
-        """A gate that is to close, or to return errors, does so before this returns."""
+        """Apply `event`. If the gate must close or fail its I/O, it does so before this returns."""
         with self._lock:
             if self._ended or not self.failure.on(event, _now_ms()):
                 return
@@ -142,7 +143,7 @@ class Gate:
         self.tend()
 
     def check(self) -> None:
-        """Notice a path error."""
+        """Begin an outage if device-mapper has failed a path that is in use."""
         with self._lock:
             if self._ended or self._at not in (Position.OPEN, Position.RETRY):
                 return
@@ -169,7 +170,7 @@ class Gate:
         self._at, self._parked = position, False
 
     def tend(self) -> None:
-        """Start this gate's thread, which ends when nothing is left to do."""
+        """Start or wake this gate's thread, which ends when nothing is left to do."""
         with self._lock:
             idle, self._tended = not self._tended, True
         self._wake.set()
@@ -177,20 +178,20 @@ class Gate:
             threading.Thread(target=self._run, name="gate", daemon=True).start()
 
     def withdraw(self) -> None:
-        """This node is leaving the array, so no commit will come: only retry from now on."""
+        """Keep retrying, but propose no failure, because this node is leaving the array."""
         with self._lock:
             self.failure.reported, self.failure.leaving = False, True
 
     def end(self) -> None:
-        """Leave the devices as they are from now on."""
+        """Stop managing the gate, and leave its devices as they are."""
         with self._lock:
             self._ended = True
             self.failure = MemberFailure(self.failure.policy, Phase.RELEASED)
 
-    # --- these may wait for the member ---------------------------------------------------------
+    # --- calls that may wait for the member's I/O ----------------------------------------------
 
     def pause(self, on: bool) -> None:
-        """Hold all I/O, reads included, or stop doing so."""
+        """Hold all I/O, including reads, or let the I/O resume."""
         with self._lock:
             if self._ended or self.failure.paused == on:
                 return
@@ -203,7 +204,7 @@ class Gate:
                 self.tend()
 
     def grow(self) -> None:
-        """Follow an enlarged member. All writes must be suspended: an error may reach md."""
+        """Follow an enlarged disk. Suspend all writes first, since an error may reach md."""
         with self._moving:
             if self.phase is not Phase.IN_USE or self._at is not Position.OPEN:
                 raise DriverError(f"{self.disk.path}: its error gate is closed, and cannot grow")
@@ -211,12 +212,12 @@ class Gate:
         self.check()
 
     def release(self) -> None:
-        """No node uses the member any more: md gets errors for what the gate holds."""
+        """Give md errors for the I/O that the gate holds. `failure.py` says when that is safe."""
         self.handle(Event.COMMITTED_FAULTY)
         self.handle(Event.DROPPED_EVERYWHERE)
 
     def refused(self) -> None:
-        """The cluster keeps the member, because it has the last copy."""
+        """Record that the cluster keeps the member, because it has the last copy."""
         with self._lock:
             self.failure.refused(_now_ms())
 
@@ -241,8 +242,8 @@ class Gate:
                 self._open(position)
 
     def _renew(self, load_table: Callable[[], None]) -> None:
-        """The gate takes no messages meanwhile. So only for the last copy, which no commit drops,
-        or while writes are suspended."""
+        """Replace the gate's table. The gate cannot be closed meanwhile, so this is safe only while
+        writes are suspended, or for a last copy, which no commit drops."""
         with self._lock:
             self._at = Position.PASS
         try:
@@ -297,8 +298,7 @@ class Gate:
             self._wake.wait(_DARK_TICK_S if self._is_dark else TICK_S)
 
     def _probed(self) -> None:
-        """Retries keep their pace. The end of a long outage, and errors that are to pass, do not
-        wait for the next tick."""
+        """Wake the gate's thread early if a long outage has ended or errors may pass to md."""
         passes = _now_ms() < self.failure.passing_until_ms and self.is_last()
         if (passes or self._is_dark) and self._own.seen.lasted(0) and not self.failure.paused:
             self._wake.set()
@@ -326,7 +326,7 @@ class Gate:
                 log.info("%s: I/O works again", self.disk.path)
                 self.handle(Event.RETRY_SUCCEEDED)
         else:
-            self.check()  # an error while the table was being replaced has gone unnoticed
+            self.check()  # A path error may have gone unnoticed while the table was replaced.
 
     def _report_if_due(self, own: Reachability, probes: dict[Disk, _Probe]) -> None:
         retry_ms = self.failure.policy.retry_ms
@@ -343,7 +343,7 @@ class Gate:
 
 
 class Gates:
-    """All error gates of this host. If not `enabled` it only looks after those that exist."""
+    """All error gates of this host. If not `enabled`, only existing gates are managed."""
 
     def __init__(self, policy: GatePolicy, *, enabled: bool = True) -> None:
         self.policy, self.enabled = policy, enabled
@@ -360,7 +360,7 @@ class Gates:
         return self._watch(Gate(disk, device, self.policy, Position.OPEN))
 
     def adopt(self, disk: Disk, *, faulty: bool) -> Gate:
-        """The gate that an earlier daemon made. faulty: md no longer uses the member."""
+        """Take over an earlier daemon's error gate. `faulty` means md has failed the member."""
         device = GateDevice(disk.number)
         gate = self._watch(Gate(disk, device, self.policy, device.adopt(faulty=faulty)))
         gate.check()
@@ -368,14 +368,14 @@ class Gates:
         return gate
 
     def remove(self, gate: Gate) -> None:
-        """md no longer has it."""
+        """Remove an error gate that md no longer uses."""
         gate.end()
         with self._lock:
             self._gates.pop(gate.disk.number, None)
         gate.device.remove()
 
     def close(self) -> None:
-        """Let go of all gates. Open ones stay open, and closed ones closed."""
+        """Stop managing all error gates. Open gates stay open, and closed gates stay closed."""
         with self._lock:
             gates, self._gates = self._gates, {}
             if self._stop_fd is not None:
@@ -408,7 +408,7 @@ class Gates:
             with self._lock:
                 gates = list(self._gates.values())
             for gate in gates:
-                with suppress(DriverError):  # it is being removed
+                with suppress(DriverError):  # The gate is being removed.
                     gate.check()
             poller.poll()
         os.close(control)

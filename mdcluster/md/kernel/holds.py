@@ -1,7 +1,7 @@
-"""Suspended write ranges of a kernel array. Blocking.
+"""Suspended write ranges of a kernel array.
 
-* No range is moved while a failure is pending: Linux 6.1 would wait for ever.
-* Where md waits for all I/O, all writes are suspended first (`all_suspended`, `drained`).
+* No range is moved while a member failure is pending, because Linux 6.1 would wait for ever.
+* Before md waits for all I/O, the driver suspends all writes (`all_suspended`, `drained`).
   Otherwise a write that fails meanwhile could be unblocked only after that wait.
 """
 
@@ -27,32 +27,32 @@ class SuspendedRanges:
     table: MemberTable
     admission: Admission
     blocked: BlockedWrites
-    held_sectors: tuple[int, int] = (0, 0)  # for a resync
-    all_held: bool = False  # this node has no lease, or is leaving
-    _wholes: int = 0  # how many steps want all writes suspended
+    held_sectors: tuple[int, int] = (0, 0)  # the range that the writer wants suspended for a sync
+    all_held: bool = False  # This node has no I/O lease, or is leaving the array.
+    _wholes: int = 0  # the number of steps that need all writes suspended
     _suspending: threading.Lock = field(default_factory=threading.Lock)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def suspend(self, patience_s: float = GIVE_UP_S) -> None:
-        """Make md hold what is to be held: [0, end) or `held_sectors`; what was in flight has
-        returned then. Old and new are both held wherever they meet.
+        """Move md's suspended range as requested, and return when its writes have drained.
 
-        While a failure is pending it waits, patience_s at most: md may never come back from it.
-        What is asked for while md is at it is done as well, for whoever asked may have given up.
+        The overlap of the old and new range stays suspended. Wait for the end of an outage, and
+        raise DriverError if a member failure is still pending after `patience_s`. Requests that
+        arrive meanwhile are applied too, because their callers may have timed out.
         """
         with self._suspending:
             self._until_released(patience_s)
             done: tuple[int, int] | None = None
             while (wanted := self._to_hold()) != done:
                 for attribute, value in moves(self.md.dir.suspended_sectors, wanted):
-                    self._until_released(patience_s)  # between two steps writes go on, and may fail
+                    self._until_released(patience_s)  # A write may fail between two steps.
                     with self.blocked.md_waiting() if kernel_version() < (6, 7) else nullcontext():
                         self.md.dir.write(attribute, value)
                 done = wanted
 
     def _until_released(self, patience_s: float) -> None:
         while self.table.in_outage and not self.table.held_by_failure():
-            time.sleep(10 * TRY_S)  # better than inside md, where Linux 6.1 would hold its lock
+            time.sleep(10 * TRY_S)  # Wait here, because Linux 6.1 would wait under md's lock.
         problem = "failure pending: not every node has applied it"
         self.md.until(lambda: not self.table.held_by_failure(), problem, patience_s)
 
@@ -69,7 +69,8 @@ class SuspendedRanges:
 
     @contextmanager
     def all_suspended(self) -> Iterator[None]:
-        """All writes wait within, and none is on its way. PendingError if that cannot be had."""
+        """Suspend and drain all writes while this context is open. Raise PendingError if a member
+        failure is pending."""
         if self.md.read_only:
             yield
             return
@@ -80,12 +81,12 @@ class SuspendedRanges:
             yield
         finally:
             self._want_whole(-1)
-            with suppress(PendingError):  # `activate` sees to it
+            with suppress(PendingError):  # `activate` moves the range later.
                 self.suspend_unless_pending()
 
     def is_all_suspended(self) -> bool:
-        """Since before md began to let writes wait by itself, if it does: then none is within md.
-        (Not while a hold is moved: that may be about to end.)"""
+        """Return whether md has the requested range, with no move under way and no failure pending.
+        If that range is the whole array, no write is inside md, even in the state write-pending."""
         if self.table.held_by_failure() or not self._suspending.acquire(blocking=False):
             return False
         try:
@@ -94,7 +95,8 @@ class SuspendedRanges:
             self._suspending.release()
 
     def drained(self) -> AbstractContextManager[None]:
-        """For what lets Linux wait for all accesses (since 6.7: md.c, mddev_suspend)."""
+        """Return a context for a step in which md, since Linux 6.7, waits for all I/O (md.c,
+        mddev_suspend). The context suspends all writes, except on Linux 6.1."""
         return nullcontext() if self.md.is_old_md else self.all_suspended()
 
     def _want_whole(self, more: int) -> None:
@@ -102,17 +104,16 @@ class SuspendedRanges:
             self._wholes += more
 
     def suspend_unless_pending(self) -> None:
-        """`suspend`; left to itself where a write fails meanwhile."""
+        """Run `suspend` in a thread. If a write fails meanwhile, raise and let the thread go on."""
         self.admission.refuse_if_pending()
         run_in_thread(self.suspend, self.admission.refuse_if_pending)
 
 
 def moves(old: tuple[int, int], new: tuple[int, int]) -> list[tuple[str, int]]:
-    """The writes that take the suspended range from old to new, in an order that always holds
-    what both have in common (each write is in force, and drained, when it returns).
+    """Return the sysfs writes that move the suspended range, keeping the overlap suspended.
 
     Each write stalls all I/O for an RCU grace period, so a range is emptied with one write, at the
-    position where the next window begins.
+    position where the next window begins. A write returns after the range has drained.
     """
     (old_lo, old_hi), (lo, hi) = old, new
     if lo >= hi:

@@ -1,13 +1,12 @@
-"""md's ioctls, as far as the kernel honours them for arrays with external metadata.
+"""The md ioctls that the kernel honours for arrays with external metadata.
 
-Numbers and structures: include/uapi/linux/raid/md_u.h and md_p.h (MD_MAJOR 9); what each does:
-drivers/md/md.c, ``md_ioctl``. Left out on purpose: HOT_ADD_DISK (uses data offset 0 and rebuilds
-over the superblock), ADD_NEW_DISK before an array runs, SET_ARRAY_INFO with a number of disks (they
-reset what sysfs has set), RUN_ARRAY (starts unfrozen), SET_BITMAP_FILE, HOT_REMOVE_DISK (unblocks
-by itself).
+They are used where sysfs falls short. SET_DISK_FAULTY needs no md lock, so it works while another
+thread drains I/O under that lock. See include/uapi/linux/raid/md_u.h, md_p.h and md_ioctl in md.c.
 
-They are used where they do what sysfs cannot: SET_DISK_FAULTY takes no lock of md, so that it
-goes through while another thread drains I/O under that lock.
+These ioctls are avoided on purpose:
+* HOT_ADD_DISK uses data offset 0 and rebuilds over the superblock.
+* ADD_NEW_DISK before the start, and SET_ARRAY_INFO with a number of disks, reset sysfs settings.
+* RUN_ARRAY starts the array unfrozen, HOT_REMOVE_DISK unblocks writes, SET_BITMAP_FILE is unneeded.
 """
 
 import errno
@@ -54,7 +53,7 @@ _NAMES: Final = {
     RESTART_ARRAY_RW: "RESTART_ARRAY_RW",
 }
 
-# md_p.h: bits of mdu_disk_info_t.state
+# The bits of mdu_disk_info_t.state, from md_p.h.
 DISK_FAULTY: Final = 0
 DISK_ACTIVE: Final = 1
 DISK_SYNC: Final = 2
@@ -63,7 +62,7 @@ DISK_REMOVED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class ArrayInfo:
-    """mdu_array_info_t. size_kib: of each member, -1 if it does not fit 31 bits."""
+    """The kernel's mdu_array_info_t. `size_kib` is per member, and -1 if it exceeds 31 bits."""
 
     level: int
     size_kib: int
@@ -80,7 +79,7 @@ class ArrayInfo:
 
 @dataclass(frozen=True, slots=True)
 class DiskInfo:
-    """mdu_disk_info_t. role: -1 for none; device: (0, 0) if the number is not in use."""
+    """The kernel's mdu_disk_info_t. `role` is -1 for none. An unused number has `device` (0, 0)."""
 
     number: int
     device: tuple[int, int]
@@ -92,11 +91,9 @@ class DiskInfo:
 
 
 class MdDevice:
-    """An open md device, read-only. Close it: while it is open the array cannot be stopped
-    (but by the holder of the only descriptor)."""
+    """A read-only descriptor of an md device. While it is open, no other program can stop md."""
 
     def __init__(self, path: str) -> None:
-        """DriverError if it cannot be opened."""
         self.path = path
         try:
             self._handle = _helper.call(_syscalls.open_device, path)
@@ -104,11 +101,11 @@ class MdDevice:
             raise DriverError(f"{path} cannot be opened: {error.strerror}") from None
 
     def close(self) -> None:
-        with suppress(OSError):  # the helper has been stopped
+        with suppress(OSError):  # The helper process has been stopped.
             _helper.call(_syscalls.close_device, self._handle)
 
     def drop_page_cache(self) -> None:
-        """Clean pages only; the writeback of dirty ones begins. Raises OSError."""
+        """Drop the clean pages, and start the writeback of dirty pages. This may raise OSError."""
         _helper.call(_syscalls.drop_page_cache, self._handle)
 
     def __enter__(self) -> "MdDevice":
@@ -118,7 +115,7 @@ class MdDevice:
         self.close()
 
     def version(self) -> tuple[int, int, int]:
-        """major, minor, patchlevel of md."""
+        """Return md's major version, minor version and patch level."""
         major, minor, patch = _VERSION.unpack(self._call(RAID_VERSION, bytes(_VERSION.size)))
         return major, minor, patch
 
@@ -133,17 +130,17 @@ class MdDevice:
         return DiskInfo(number, (major, minor), role, state)
 
     def set_version(self, major: int, minor: int) -> None:
-        """Of the superblocks, of an array that has nothing yet; none are written for that."""
+        """Set the superblock version of an unconfigured array. md still writes no superblocks."""
         words = [major, minor, *[0] * 16]
-        words[9] = 1  # not_persistent
+        words[9] = 1  # the field `not_persistent`
         self._call(SET_ARRAY_INFO, _ARRAY_INFO.pack(*words))
 
     def set_disk_faulty(self, device: tuple[int, int]) -> None:
-        """Stop the use of a member; ArrayBusyError if md keeps it as the last one."""
+        """Fail a member. Raise ArrayBusyError if md keeps it because it has the last copy."""
         self._call(SET_DISK_FAULTY, _encoded(device))
 
     def stop(self) -> None:
-        """Stop the array; ArrayBusyError if anybody else has it open."""
+        """Stop the array. Raise ArrayBusyError if it is open through another descriptor."""
         self._call(STOP_ARRAY, 0)
 
     def _call(self, request: int, argument: bytes | int) -> bytes:
@@ -157,6 +154,6 @@ class MdDevice:
 
 
 def _encoded(device: tuple[int, int]) -> int:
-    """new_encode_dev of include/linux/kdev_t.h."""
+    """Encode a device number as new_encode_dev of include/linux/kdev_t.h does."""
     major, minor = device
     return minor & 0xFF | major << 8 | (minor & ~0xFF) << 12

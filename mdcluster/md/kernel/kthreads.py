@@ -1,17 +1,17 @@
-"""Finds md's kernel threads in /proc."""
+"""Finding md's kernel threads in /proc."""
 
 from pathlib import Path
 
 
 class KernelThreads:
-    """One scan serves all arrays: a restarted daemon looks for the thread of each."""
+    """A cache of threads by name, so that a restarted daemon scans /proc once for all arrays."""
 
     def __init__(self, proc: Path = Path("/proc")) -> None:
         self._proc = proc
         self._by_name: dict[str, Path] = {}
 
     def find(self, name: str) -> Path | None:
-        """Its directory. Safe in any thread."""
+        """Return the /proc directory of the thread called `name`. This method is thread-safe."""
         place = self._by_name.get(name)
         if place is not None and _name_of(place) == name:
             return place
@@ -23,5 +23,5 @@ class KernelThreads:
 def _name_of(place: Path) -> str:
     try:
         return (place / "comm").read_text(errors="replace").strip()
-    except OSError:  # it has ended
+    except OSError:  # The thread has ended.
         return ""

@@ -1,4 +1,4 @@
-"""The link /dev/md/NAME of a kernel array, where mdadm's users look for it."""
+"""The symbolic link /dev/md/NAME of a kernel array."""
 
 import logging
 import os
@@ -13,7 +13,7 @@ log = logging.getLogger(__name__)
 
 
 class NameLink:
-    """A link to another array of this host is left to that array: it may be in the fstab."""
+    """The link /dev/md/NAME. A local array that has this name keeps it, as fstab may use it."""
 
     def __init__(self, md: ArrayDevice) -> None:
         self._md = md
@@ -21,7 +21,7 @@ class NameLink:
         self._lock = threading.Lock()
 
     def create(self) -> None:
-        """udev may have made it already."""
+        """Create the link unless udev has done so. Warn if it points to another array."""
         device = self._md.dev / self._md.dir.name
         with self._lock:
             if not self._make() and self._path.resolve() != device.resolve():
@@ -36,11 +36,11 @@ class NameLink:
         return self._contested
 
     def claim_if_free(self) -> None:
-        """Take the name once the other array has stopped. Call it periodically: udev removes that
-        array's link a little later, even if it is ours by then."""
+        """Take over the link once the local array has stopped. Call this periodically, because udev
+        removes that array's link a little later, even if it points to this array by then."""
         with self._lock, suppress(OSError, AttributeFault):
             if self._contested and self._make():
-                self._md.dir.write("../uevent", "change")  # systemd learns of the name from udev
+                self._md.dir.write("../uevent", "change")  # systemd learns the name from udev.
 
     def remove(self) -> None:
         with self._lock:
@@ -57,7 +57,7 @@ class NameLink:
         return f"../{self._md.dir.name}"
 
     def _make(self) -> bool:
-        """False if the name leads to a device."""
+        """Create the link. Return False if the name already leads to a device."""
         if self._path.exists():
             return False
         self._path.parent.mkdir(exist_ok=True)

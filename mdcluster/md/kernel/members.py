@@ -1,7 +1,7 @@
-"""Attaching and removing the members of a kernel array, and giving them roles. Blocking.
+"""Attaching and removing the members of a kernel array, and giving them roles.
 
-Every member gets ``external_bbl`` before it has a role. md then blocks each failed write, and not
-only the first.
+Every member gets the flag `external_bbl` before it has a role. md then blocks every failed write,
+and not only the first.
 """
 
 import errno
@@ -52,10 +52,11 @@ class Roles:
     bad_blocks: BadBlocks
 
     def attach(self, entry: Member, path: str) -> Attached:
-        """With its role if it is in sync; a recovering one gets its role when md runs."""
+        """Attach a disk. An in-sync member gets its role now, and any other from `give_role`."""
         number = _device_number(path)
         place = self.md.member_dir(number)
-        if place.path.exists():  # without our udev rule, stock `mdadm -I` adds what looks like ours
+        # Without mdcluster's udev rule, stock `mdadm -I` may already have added the disk.
+        if place.path.exists():
             self._take_out(place, number)
             self._until_unclaimed(path)
         if self.bitmap.slot is not None:
@@ -86,15 +87,15 @@ class Roles:
         return member
 
     def reattach(self, member: Attached) -> None:
-        """To give it a gate, or an empty list of bad blocks. No write can miss it, and the next
-        daemon adds it again if this one dies in between."""
+        """Attach a member again, to give it an error gate or an empty bad block list. All writes
+        are suspended meanwhile. If this daemon dies in between, the next daemon adds the member."""
         if self.table.is_last_good(member) or not answers(member.disk):
             return
         with self.ranges.all_suspended():
             self.md.until(lambda: self.table.is_quiet, "md did not finish its writes")
             member.set_changing(True)
             problem = ""
-            while not self._is_replaced(member):  # or writes would go on without it
+            while not self._is_replaced(member):  # Giving up would let writes miss the member.
                 try:
                     self._attach_again(member)
                 except DriverError as error:
@@ -122,12 +123,12 @@ class Roles:
         self.add(member.entry, member.path)
 
     def _until_unclaimed(self, path: str) -> None:
-        """md gives up its claim on a removed device in a work queue, and a gate needs it."""
+        """Wait until md's work queue has closed a removed disk, so an error gate can open it."""
         if self.table.wants_gates:
             self.md.until(lambda: not _is_claimed(path), f"md did not let go of {path}")
 
     def remove(self, device: DeviceId) -> None:
-        """A faulty member or a spare. md may need a moment to let go of it."""
+        """Remove a faulty member or a spare. A pending failure can postpone this to `activate`."""
         member = self.table.attached(device)
         if member.entry.role >= 0 and not member.failed and "faulty" not in member.dir.flags:
             raise DriverError(f"array {self.md.name}: {member.path} is in use, fail it first")
@@ -139,14 +140,14 @@ class Roles:
         if member.held_at_gate and member.entry.role >= 0:
             self.admission.refuse_if_pending()
         with self.ranges.drained():
-            member.set_changing(member.entry.role < 0)  # a spare has not failed
+            member.set_changing(member.entry.role < 0)  # Do not report a removed spare as failed.
             self._take_out(member.dir, member.md_number)
         self.table.remove(member.device)
         self.record.save()
 
     def _take_out(self, place: MemberDir, number: tuple[int, int]) -> None:
-        """`remove` alone would first give a spare a role that is vacant, and then find it in use
-        (state_store and remove_and_add_spares of drivers/md/md.c)."""
+        """Set a device faulty, then remove it. "remove" alone would give a spare a vacant role, and
+        then find it busy (md.c, state_store and remove_and_add_spares)."""
         running = self.md.dir.state != "inactive"
         if running and self.md.read_only:
             read_only.set_faulty(self.md, place, number)
@@ -155,7 +156,7 @@ class Roles:
         self.table.retry(partial(place.write, "state", "remove"))
 
     def add(self, entry: Member, path: str) -> None:
-        """A spare, a write target of its role (RECOVERING), or in sync. A spare may get a role."""
+        """Add a spare, a recovering member or an in-sync member, or give a spare its role."""
         if self.reads.blocked:
             return
         spare = self.table.members.get(entry.device)
@@ -174,7 +175,8 @@ class Roles:
         if entry.role < 0:
             return
         self.bad_blocks.mark(member)
-        if self.md.read_only:  # it is not written, so it needs no role before it is in sync
+        # A read-only array writes nothing, so a member needs no role until it is in sync.
+        if self.md.read_only:
             self._take_in([member] if entry.state is MemberState.IN_SYNC else [])
             return
         try:
@@ -187,7 +189,7 @@ class Roles:
             self.reads.apply()
         except DriverError:
             if spare is not None and member.dir.slot < 0:
-                member.entry = before  # it stays one: to take it out waits for held writes
+                member.entry = before  # Keep the spare, as removing it waits for blocked writes.
             elif member.dir.slot < 0:
                 self._take_out(member.dir, member.md_number)
                 self.table.remove(entry.device)
@@ -195,7 +197,7 @@ class Roles:
             raise
 
     def _check_role(self, entry: Member) -> None:
-        """A role has one member; a replacement stands beside one in sync."""
+        """Raise DriverError if the role is taken, unless `entry` replaces its in-sync member."""
         same = [m for m in self.table.members.values() if m.entry.role == entry.role >= 0]
         others = [m for m in same if not (m.failed or "faulty" in m.dir.flags)]
         if others and not (entry.replacement and [m.good for m in others] == [True]):
@@ -204,11 +206,11 @@ class Roles:
             )
 
     def give_role(self, member: Attached, valid_sectors: int | None) -> None:
-        """Written from here on, read below `valid_sectors` (None: it is copied whole).
+        """Give a member its role. It is valid below `valid_sectors`, or everywhere if that is None.
 
-        `insync` before `slot` keeps md from a full recovery: only what the bitmap says is copied
-        (slot_store of drivers/md/md.c: saved_raid_disk). Where another member has the role md takes
-        it as its replacement: of one in sync until it has it all, of a faulty one until that goes.
+        Writing "insync" before `slot` makes md recover by the bitmap (md.c, slot_store and
+        saved_raid_disk). If another member has the role, md treats this member as its replacement,
+        until the recovery ends or the other member is faulty and removed.
         """
         member.dir.write("recovery_start", "none" if valid_sectors is None else valid_sectors)
         if member.entry.by_bitmap and valid_sectors is not None:
@@ -222,8 +224,8 @@ class Roles:
             member.dir.write("slot", member.entry.role)
 
     def take_in(self, devices: Iterable[DeviceId]) -> None:
-        """Members that were recovered: read from here on. All writes are held meanwhile; while a
-        failure holds any, md learns of it by `activate`."""
+        """Mark recovered members as in sync, so that reads may use them. All writes are suspended
+        meanwhile. A pending failure postpones this until `activate`."""
         members = [self.table.attached(device) for device in devices]
         for member in members:
             if member.failed or member.entry.role < 0:
@@ -250,7 +252,7 @@ class Roles:
 
     @contextmanager
     def _replaced_by(self, fresh: Iterable[Attached]) -> Iterator[None]:
-        """Those that md sets faulty within, as others take their roles; `fail` is to follow."""
+        """Keep `Watch` from reporting the members that md sets faulty as `fresh` replace them."""
         roles = {m.entry.role for m in fresh if m.entry.replacement}
         in_use = [m for m in self.table.members.values() if m.good and not m.failed]
         replaced = [m for m in in_use if m.entry.role in roles]
@@ -264,8 +266,8 @@ class Roles:
             raise
 
     def replaced(self) -> list[Attached]:
-        """Faulty members of a raid10 that still have the role of their replacement. md does not
-        count that one (raid10.c, _enough), and would refuse all I/O if the mirror failed."""
+        """Return the faulty raid10 members that still share a role with their replacement. md
+        ignores the replacement (raid10.c, _enough), and would fail all I/O if the mirror failed."""
         if self.md.state.level != 10:
             return []
         members = self.table.members.values()
@@ -279,14 +281,14 @@ class Roles:
             self.admission.answer_while_suspended()
 
     def change_role(self, members: Iterable[Attached], valid_sectors: int | None) -> None:
-        """Out of the role and in again, for md takes `recovery_start` only without one."""
+        """Set the members' `recovery_start`, which md accepts only while a member has no role."""
         for member in members:
             with self._without_role(member, valid_sectors):
                 pass
 
     @contextmanager
     def _without_role(self, member: Attached, valid_sectors: int | None) -> Iterator[None]:
-        """All writes are held: none can miss the member meanwhile."""
+        """Take a member out of its role temporarily. The caller must suspend all writes."""
         member.set_changing(True)
         try:
             self.md.set_faulty(member.md_number)
@@ -304,12 +306,12 @@ class Roles:
 
     @contextmanager
     def marking(self) -> Iterator[None]:
-        """Bits are set within. md moves `resync_start` there, and reads what lies behind that from
-        the first member of a raid1, since Linux 6.9 even if that one recovers (raid1.c,
-        choose_first_rdev): so none of those has a role meanwhile.
+        """Enclose the setting of bitmap bits, and protect recovering members meanwhile.
 
-        While a role is vacant, recovering members end up with the whole slot: one of them may be
-        the only member left when the absent one returns.
+        Setting bits lowers `resync_start`. Above it, a raid1 reads its first member, since Linux
+        6.9 even a recovering member (raid1.c, choose_first_rdev), so those leave their roles.
+        While a role is vacant, recovering members also get the whole slot, because one of them may
+        be the only member left when the absent member returns.
         """
         exposed = [m for m in self.table.recovering if not m.entry.replacement]
         if self.md.state.level != 1 or self.md.is_old_md:
@@ -330,9 +332,8 @@ class Roles:
                     self.reads.balance()
 
     def protect_spares(self) -> None:
-        """Of a member whose replacement has failed md would go on to replace it, by any spare, as
-        soon as it may copy (raid1.c, raid1_add_disk). And it would give a vacant role to whatever
-        is attached: see `_expel`."""
+        """Keep md from starting its own recovery. It would replace a member whose replacement has
+        failed by any spare (raid1.c, raid1_add_disk), and give a vacant role to a foreign disk."""
         for place in self.table.strangers:
             self._expel(place)
         replaced = {m.entry.role for m in self.table.members.values() if m.entry.replacement}
@@ -341,18 +342,18 @@ class Roles:
                 member.set_flag("want_replacement", "want_replacement", on=False)
 
     def _expel(self, place: MemberDir) -> None:
-        """Stock `mdadm -I` adds a former member, without a data offset: md would write over its
-        superblock (md_add_new_disk of drivers/md/md.c). Or a daemon was killed as it attached it.
-        """
+        """Remove a device left by an interrupted `attach` or by `mdadm -I`. mdadm sets no data
+        offset, so a recovery would overwrite the superblock (md.c, md_add_new_disk)."""
         log.warning("array %s: removed %s, which is not a member", self.md.name, place.name)
         with self.ranges.drained():
-            if "faulty" not in place.flags:  # else `remove` would give it a role first
+            if "faulty" not in place.flags:  # Otherwise "remove" would first give it a role.
                 place.write("state", "faulty")
             self.table.retry(partial(place.write, "state", "remove"))
 
     @contextmanager
     def _spares_detached(self) -> Iterator[None]:
-        """md would recover a spare into the role that a split keeps vacant, on this host alone."""
+        """Detach the spares while this context is open. Otherwise md would recover a spare, on this
+        host alone, into the role that a split keeps vacant."""
         spares = [m for m in self.table.members.values() if m.entry.role < 0 and not m.failed]
         if not spares or not self.table.vacant:
             yield
@@ -364,7 +365,7 @@ class Roles:
             yield
 
     def _finish_recovery(self, members: Iterable[Attached]) -> None:
-        """Let md see that nothing is left to copy. It must find nothing else to do, either."""
+        """Run an empty recovery, so that md marks `members` as in sync and does nothing else."""
         self.protect_spares()
         self.freezer.claim_sync()
         with self._spares_detached(), self.reads.balanced():

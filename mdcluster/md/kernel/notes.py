@@ -1,8 +1,8 @@
-"""What a process that takes over a running array of the kernel must know of it, below /run.
+"""The file in /run from which a new daemon takes over a running kernel array.
 
-The kernel shows members by their names; which device (UUID) each is was read from superblocks
-that may be unreadable by now, or gone with the disk. So it is noted when a member is attached, in a
-file that lives as long as the array can: until the host is booted again.
+The kernel knows members only by device name. Their UUIDs came from superblocks, which may be
+unreadable by now. The driver therefore notes each member when it is attached, in a file that lasts
+as long as the array can: until the next boot.
 """
 
 import json
@@ -20,9 +20,9 @@ NOTES_BYTES_MAX: Final = 64 * 1024
 
 @dataclass(frozen=True, slots=True)
 class Notes:
-    """Of one array. members: (major, minor), device and path, by the kernel's names. copies_all:
-    see :class:`mdcluster.md.kernel.record.Record`. gated: the names that are error gates; the
-    number and path are those of the member below. Others: see `MemberTable`, `Attached`."""
+    """The notes of one array. `members` maps kernel names to (device number, UUID, path). The names
+    in `gated` are error gates, whose number and path describe the disk below. `Record`,
+    `MemberTable` and `Attached` explain the other fields."""
 
     array: ArrayId
     slot_offset_sectors: int
@@ -35,10 +35,10 @@ class Notes:
 
 
 def write_notes(path: Path, notes: Notes) -> None:
-    """Replaced whole, or not at all. DriverError if that cannot be done."""
+    """Replace the file atomically, or raise DriverError."""
     text = json.dumps(
         {
-            # A daemon that knows no gates would never release one, so it must refuse these.
+            # Format 2 makes an older daemon refuse the array, as it cannot release error gates.
             "format": 2 if notes.gated else 1,
             "array": notes.array,
             "slot_offset_sectors": notes.slot_offset_sectors,
@@ -60,7 +60,7 @@ def write_notes(path: Path, notes: Notes) -> None:
 
 
 def read_notes(path: Path) -> Notes | None:
-    """None if there are none; DriverError if they cannot be understood."""
+    """Return the notes, or None if the file is missing. Raise DriverError if it is invalid."""
     try:
         with path.open("rb") as file:
             raw = json.loads(file.read(NOTES_BYTES_MAX))
@@ -85,7 +85,7 @@ def _parsed(raw: Any) -> Notes:
         int(raw["slot_offset_sectors"]),
         bool(raw["read_only"]),
         members,
-        bool(raw.get("copies_all", True)),  # an earlier version did not know
+        bool(raw.get("copies_all", True)),  # Older notes lack the field, so assume the worst.
         tuple(map(str, raw.get("gated", ()))),
         tuple(DeviceId(str(device)) for device in raw.get("just_failed", ())),
         tuple(DeviceId(str(device)) for device in raw.get("standing_in", ())),

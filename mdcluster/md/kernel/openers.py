@@ -1,7 +1,7 @@
-"""Who has an md device open, found without disturbing it. Blocking.
+"""Finding the users of an md device without disturbing the device.
 
-md reveals its open count only by stopping, so this looks at claims, loop devices and /proc.
-A device node under another name escapes it; the stop that follows is then refused by md itself.
+md reveals its open count only by stopping, so this module checks exclusive opens, loop devices and
+/proc. It misses a device node with another name, but md itself then refuses the stop.
 """
 
 import errno
@@ -16,11 +16,11 @@ from mdcluster.md.kernel import _helper, _syscalls
 
 class Opener(NamedTuple):
     text: str
-    lasting: bool  # a process may be a probe of udev that ends in a moment
+    lasting: bool  # False for a process, which may be a brief probe by udev.
 
 
 def find_opener(device: str, sysfs: Path) -> Opener | None:
-    """A user of the device or of one of its partitions, other than the daemon."""
+    """Return a user of the device or of one of its partitions, other than the daemon."""
     try:
         _helper.call(_syscalls.claim, device)
     except OSError as error:
@@ -36,7 +36,7 @@ def find_opener(device: str, sysfs: Path) -> Opener | None:
     own = _helper.own_pids()
     for link in iglob("/proc/[0-9]*/fd/*"):
         pid = int(link.split("/")[2])
-        with suppress(OSError):  # readlink, since stat would hang on a dead network mount
+        with suppress(OSError):  # Use readlink, since stat would hang on a dead network mount.
             if pid not in own and os.readlink(link) in nodes:
                 return Opener(f"open by process {pid}", lasting=False)
     return None

@@ -1,7 +1,7 @@
-"""Drops an array's page cache when this node becomes its only user.
+"""Dropping an exclusive array's page cache when this node becomes its only user.
 
-Linux drops it at the last close, but the daemon keeps the device open. Pages that were read while
-another node was writing, if only by udev, would stay.
+Linux drops the cache at the last close, but the daemon keeps the device open. Pages that were read
+while another node was writing, if only by udev, would stay cached.
 """
 
 import logging
@@ -19,16 +19,16 @@ DROP_MS = 1000
 class PageCaches:
     def __init__(self) -> None:
         self._workers = Workers(ARRAYS_MAX)
-        self._dropped_at: dict[ArrayId, int] = {}  # `stays`, which grows whenever a node joins
+        self._dropped_at: dict[ArrayId, int] = {}  # the join counter `stays` at the last drop
 
     async def applied(self, state: ArrayState, device: str) -> None:
-        """device: the kernel's name for an exclusive array that runs here, or ''."""
+        """Drop the cache if due. `device` is the kernel name of a local exclusive array, or ''."""
         if not device or len(state.running) != 1:
             self._dropped_at.pop(state.uuid, None)
         elif self._dropped_at.get(state.uuid) != state.stays:
             self._dropped_at[state.uuid] = state.stays
             try:
-                # Bounded: this starts writeback, which may be waiting for this very commit.
+                # The drop starts writeback, which may wait for this commit, so it has a deadline.
                 await self._workers.run(device, DROP_MS, partial(drop_page_cache, f"/dev/{device}"))
             except (AccessLateError, OSError) as error:
                 log.warning(

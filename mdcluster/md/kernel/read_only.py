@@ -1,10 +1,10 @@
-"""Members of a read-only kernel array: blocking reads, and making a member readable. Blocking.
+"""The members of a read-only kernel array: making reads fail, and making a member readable.
 
-md cannot suspend reads or stop an open array, and `array_size=0` would look like the end of the
-device to a backup. With `fail_last_dev` every member can be set faulty, and reads then get EIO.
+md cannot suspend reads or stop an open array, and a backup would take `array_size=0` for the end of
+the device. With `fail_last_dev`, every member can be set faulty, and reads then get EIO.
 
-A read-only array runs no recovery. A member is in sync only if md gives it back its former role
-while it has the flag (remove_and_add_spares of drivers/md/md.c). Neither step writes to a member.
+A read-only array runs no recovery. A member becomes in sync only if md returns it to its former
+role while it has the `in_sync` flag (md.c, remove_and_add_spares). No step writes to a member.
 """
 
 from contextlib import suppress
@@ -26,7 +26,7 @@ def block_reads(table: MemberTable) -> None:
 
 
 def fail_member(array: ArrayDevice, member: Attached) -> None:
-    """Also the last one."""
+    """Fail a member, even if it has the last copy."""
     member.failed = True
     set_faulty(array, member.dir, member.md_number)
 
@@ -35,7 +35,7 @@ def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) ->
     try:
         if "faulty" not in place.flags:
             array.dir.write("fail_last_dev", 1)
-            # Once the last member has failed, md answers EBUSY although it does as it is told.
+            # Once the last member has failed, md returns EBUSY but still sets the device faulty.
             with suppress(DriverError):
                 array.set_faulty(number)
         if "faulty" not in place.flags:
@@ -43,12 +43,12 @@ def set_faulty(array: ArrayDevice, place: MemberDir, number: tuple[int, int]) ->
         if "blocked" in place.flags:
             place.write("state", "-blocked")
     except AttributeFault:
-        if place.path.exists():  # else another thread has removed it
+        if place.path.exists():  # Otherwise another thread has removed the device.
             raise
 
 
 def make_readable(reads: ReadPolicy, member: Attached) -> None:
-    """Put an attached member in sync, in place of any other that has its role."""
+    """Mark an attached member as in sync, in place of any other member that has its role."""
     array, role, place = reads.md, member.entry.role, member.dir
     for other in reads.table.members.values():
         if other is not member and other.dir.slot == role and not other.entry.replacement:
@@ -67,21 +67,21 @@ def make_readable(reads: ReadPolicy, member: Attached) -> None:
                 f"md did not take {member.path} back",
             )
     except DriverError:
-        fail_member(array, member)  # the next attempt removes it and starts afresh
+        fail_member(array, member)  # The next attempt removes the member and starts afresh.
         raise
     finally:
         member.set_changing(False)
-    if reads.blocked:  # meanwhile, by another thread
+    if reads.blocked:  # Another thread has blocked reads meanwhile.
         fail_member(array, member)
 
 
 def _move(array: ArrayDevice, place: MemberDir, role: int) -> None:
-    """Into a role, or (-1) out of it. md's own thread does both too, and makes us wait."""
+    """Give a device `role`, or none for -1. Retry, because md's own thread changes roles too."""
 
     def moved() -> bool:
         with suppress(AttributeFault):
             if role >= 0:
-                place.write("state", "insync")  # or a raid10 without all its data refuses it
+                place.write("state", "insync")  # Otherwise an incomplete raid10 refuses the device.
             place.write("slot", role if role >= 0 else "none")
         return place.slot == role
 

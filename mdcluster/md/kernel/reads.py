@@ -1,4 +1,4 @@
-"""Which members a kernel array reads from, and what md does about a read error. Blocking."""
+"""The members that a kernel array reads from, and md's handling of read errors."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -13,7 +13,7 @@ from mdcluster.md.kernel.state import ArrayDevice, kernel_version
 from mdcluster.md.kernel.table import MemberTable
 
 READ_ERRORS_MAX: Final = 20
-"""MD_DEFAULT_MAX_CORRECTED_READ_ERRORS of drivers/md/md.c."""
+"""md's default for `max_read_errors` (MD_DEFAULT_MAX_CORRECTED_READ_ERRORS in md.c)."""
 
 
 @dataclass(eq=False)
@@ -24,17 +24,16 @@ class ReadPolicy:
     ranges: SuspendedRanges
     freezer: Freezer
     pinned: bool = True
-    avoided: frozenset[DeviceId] = frozenset()  # by balanced reads; only a raid1 can
-    blocked: bool = False  # see read_only.py
+    avoided: frozenset[DeviceId] = frozenset()  # the members that a raid1's balanced reads avoid
+    blocked: bool = False  # A spectator's read lease has ended, so reads fail (`read_only.py`).
 
     def apply(self) -> None:
-        """Read from the first member in sync only, or from all.
+        """Pin reads to the first in-sync member, or balance them over all members.
 
-        raid1: the others are write-mostly. (With `resync_start` below the end raid1 reads from the
-        first member, too, but Linux 6.12 even if that one is being recovered: raid1.c,
-        choose_first_rdev.) Those that recover are avoided as well: the md that copies to one reads
-        from it, as far as it has come. raid10: above resync_start the first copy is read (raid10.c,
-        read_balance); while a sync runs that is the sync's position.
+        A raid10 reads its first copy above `resync_start` (raid10.c, read_balance), which a running
+        sync sets to its own position. A raid1 does the same, but on Linux 6.12 even if that member
+        is recovering (raid1.c, choose_first_rdev). So the other raid1 members become write-mostly
+        instead. That includes recovering members, which md reads below the recovery position.
         """
         self.admission.run_or_postpone("pin", self._avoid_others)
         self.guard_reads()
@@ -62,35 +61,36 @@ class ReadPolicy:
 
     @property
     def uses_failfast(self) -> bool:
-        """Then md fails a member for a read error even in a sync."""
+        """Whether members have `failfast`, with which even a sync's read error fails a member."""
         return self._one_reader and not self.table.has_single_copy
 
     @property
     def _one_reader(self) -> bool:
-        """A raid1 before Linux 6.8 ignores max_read_errors. `failfast` does the same there, but
-        lets failing writes through, unless the member is write-mostly."""
+        """Whether this is a raid1 before Linux 6.8, which ignores `max_read_errors`. `failfast` is
+        the substitute, but it lets failed writes complete unless the member is write-mostly."""
         return self.md.state.level == 1 and kernel_version() < (6, 8)
 
     def guard_reads(self) -> None:
-        """A read error fails the member: md would mend it by writing to it what another one had,
-        past the gate (raid1.c, fix_read_error). The last one that has the data is not failed: md
-        would then refuse all writes, and there is nothing to mend it with.
+        """Make a read error fail the member, unless some data has only one copy.
+
+        Otherwise md would rewrite the block from a mirror (raid1.c, fix_read_error), which could
+        undo another host's write. Failing a last copy would make md refuse all writes.
         """
         alone = self.table.has_single_copy
         self.md.dir.write("max_read_errors", READ_ERRORS_MAX if alone else 0)
         for member in self.table.members.values():
-            if not (member.failed and "faulty" in member.dir.flags):  # see `_forbid_rewrites`
+            # A faulty member keeps the `failfast` flag that `_forbid_rewrites` has set.
+            if not (member.failed and "faulty" in member.dir.flags):
                 member.set_flag("failfast", "failfast", on=self._one_reader and not alone)
 
     def balance(self) -> None:
-        """Nothing to be resynced, for md: or it would begin that as soon as it is not frozen, and
-        since Linux 6.11 before any recovery; and a raid10 takes no member before (raid10_add_disk).
-        """
+        """Clear `resync_start`. Otherwise md would resync as soon as it is unfrozen, since Linux
+        6.11 ahead of any recovery, and a raid10 would accept no member (raid10_add_disk)."""
         self.md.dir.write("resync_start", "none")
 
     @contextmanager
     def balanced(self) -> Iterator[None]:
-        """`balance` within, `apply` behind it."""
+        """Clear `resync_start` while this context is open, and then restore the read policy."""
         self.balance()
         try:
             yield

@@ -1,4 +1,4 @@
-"""What the next daemon must know of a running kernel array, kept current in its notes."""
+"""The state of a running kernel array that is saved for the next daemon (`notes.py`)."""
 
 import threading
 from dataclasses import dataclass, field
@@ -16,9 +16,9 @@ class Record:
     folder: Path
     slot_offset_sectors: int = -1
     copies_all: bool = False
-    """md's next sync ignores the bitmap: from when a device gets a role that it did not have until
-    a sync is complete (raid1.c and raid10.c, fullsync)."""
-    grown: bool = False  # and not resynced here: see `OwnSlot.resize`
+    """Whether md's next sync ignores the bitmap (`fullsync` in raid1.c and raid10.c). This holds
+    from the moment a device gets a new role until a sync completes."""
+    grown: bool = False  # The array has grown, and this host has not resynced the new space.
     _noting: threading.Lock = field(default_factory=threading.Lock)
 
     @property
@@ -26,7 +26,7 @@ class Record:
         return self.folder / f"{self.md.dir.name}.json"
 
     def save(self) -> None:
-        """After any change of what it holds; also wakes the watcher."""
+        """Write the notes and wake `Watch`. Call this after any change of the saved state."""
         members = self.table.members.values()
         notes = Notes(
             self.md.state.uuid,
@@ -48,6 +48,6 @@ class Record:
             self.save()
 
     def resynced(self) -> None:
-        """By the bitmap, all of it."""
+        """Record that md has completed a resync, so that its next sync follows the bitmap."""
         self.copies_all = self.grown = False
         self.save()

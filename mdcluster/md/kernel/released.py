@@ -1,4 +1,4 @@
-"""The released names of the kernel driver, from when an array was one object instead of parts.
+"""Compatibility names from releases in which `KernelArray` was one object without parts.
 
 Nothing in mdcluster uses them, and the type checker does not see them.
 """
@@ -54,7 +54,7 @@ _FLAT_NAMES: Final = {
         set_raid_disks set_size show set_bitmap
     """,
 }
-"""By part of `KernelArray`: each name that the array itself has, with `=` its name in the part."""
+"""The attributes that `KernelArray` forwards to each of its parts. A renamed one is `old=new`."""
 _MOVED: Final = {
     "state": {"KernelState": "array.KernelArray", "Attached": "attached", "status_of": "attached"},
     "holds": {
@@ -68,7 +68,7 @@ _MOVED: Final = {
 
 
 def released_names(module: str) -> Callable[[str], Any]:
-    """The `__getattr__` of a module that names have moved out of."""
+    """Return a module `__getattr__` that finds the names that have moved out of `module`."""
     package, _, old_home = module.rpartition(".")
 
     def attribute(name: str) -> Any:

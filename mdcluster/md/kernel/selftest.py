@@ -1,8 +1,7 @@
-"""Whether md of this host's kernel behaves as the driver needs it: tried on loop devices in a few
-seconds (``mdclusterd --self-test``). What each check means stands in docs/reference/KERNEL.md.
+"""`mdclusterd --self-test`: checks that this kernel's md behaves as the driver requires.
 
-It makes arrays of its own, over files in a temporary folder, by the driver's own means
-(:class:`mdcluster.md.kernel.array.KernelArray`), and touches nothing else. As root.
+The checks need root. They build their own `KernelArray` on loop devices over temporary files, and
+touch nothing else. docs/reference/KERNEL.md explains each check.
 """
 
 import json
@@ -45,7 +44,7 @@ SIZE_SECTORS: Final = 8192
 DISKS: Final = 2
 WRITES: Final = 16
 LOOK_S: Final = 0.5
-"""How long something must not happen."""
+"""How long a check waits before it concludes that something does not happen."""
 PATIENCE_S: Final = 10.0
 CHECK_LIMIT_S: Final = 60.0
 STOP_LIMIT_S: Final = 10.0
@@ -55,7 +54,7 @@ FAILING_OFFSETS: Final = range(0, WRITES * CHUNK_BYTES, CHUNK_BYTES)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """Of one check. passed: None if it could not be tried here."""
+    """The result of one check. `passed` is None if the check was skipped."""
 
     check: str
     passed: bool | None
@@ -67,15 +66,15 @@ class Outcome:
 
 
 class Hung(Outcome):
-    """A check that never returned: md is stuck, so no further check can run."""
+    """The result of a check that never returned. md is stuck, so no further check can run."""
 
 
 class MisbehavesError(DriverError):
-    """md does something else than the driver relies on."""
+    """md does not behave as the driver requires."""
 
 
 def self_test() -> Iterator[Outcome]:
-    """All checks, each told when it is done; the first that hangs is the last."""
+    """Run the checks and yield each outcome. Stop after a check that hangs."""
     if why := _cannot_try():
         yield Outcome("ground", False, why)
         return
@@ -93,13 +92,12 @@ def self_test() -> Iterator[Outcome]:
 
 
 def as_json(outcomes: Iterable[Outcome]) -> str:
-    """With the release of the kernel."""
     kernel = os.uname().release
     return json.dumps({"kernel": kernel, "checks": [asdict(o) for o in outcomes]}, indent=2)
 
 
 def passed(outcomes: Iterable[Outcome]) -> bool:
-    """Nothing failed, and something was tried."""
+    """Return whether no check failed and at least one check passed."""
     results = [outcome.passed for outcome in outcomes]
     return False not in results and True in results
 
@@ -121,7 +119,7 @@ Check = Callable[["Bench"], str]
 
 
 def _in_time(name: str, check: Check, *, breakable: bool) -> Outcome:
-    """In a thread that may be lost: a kernel that misbehaves may never come back."""
+    """Run a check in a thread with a time limit, since a faulty kernel may never return."""
     late = f"md did not respond within {CHECK_LIMIT_S:g} s; restart this host"
     found: list[Outcome] = [Hung(name, False, late)]
 
@@ -137,13 +135,12 @@ def _in_time(name: str, check: Check, *, breakable: bool) -> Outcome:
     thread.join(CHECK_LIMIT_S)
     return found[0]
 
-
-# --- the bench ---------------------------------------------------------------------------------
+    # --- the test array ------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """A raid1 that runs, and its disks; its first write was answered."""
+    """A running raid1 that has completed its first write, and its disks."""
 
     disks: TrialDisks
     array: KernelArray
@@ -153,7 +150,7 @@ class Bench:
         return list(self.array.table.members.values())[1]
 
     def data(self, number: int, offset_bytes: int, length_bytes: int) -> bytes:
-        """Of the data area of a disk."""
+        """Read from the data area of disk `number`, bypassing md."""
         at = DATA_OFFSET_SECTORS + offset_bytes // SECTOR
         return self.disks.get(number, at, length_bytes)
 
@@ -200,7 +197,7 @@ def start(
     bitmap: BitmapMode = BitmapMode.INTERNAL,
     gates: Gates | None = None,
 ) -> KernelArray:
-    """An array over all these disks, active, with its first write done."""
+    """Start and activate an array on `disks`, and complete its first write."""
     state = trial_state(size, level=level, disks=disks.count, name=f"trial{os.getpid()}")
     state = replace(state, bitmap=bitmap)
     array = KernelArray(state, read_only=False, notes_dir=folder / "notes", gates=gates)
@@ -218,7 +215,7 @@ def start(
 
 
 def stop(array: KernelArray, disks: TrialDisks) -> None:
-    """Whatever the check left behind: mended, released, stopped."""
+    """Remove all faults, unblock all writes and stop the array, whatever state a check has left."""
     if disks.breakable:
         for number in range(disks.count):
             disks.set(number)
@@ -231,14 +228,14 @@ def stop(array: KernelArray, disks: TrialDisks) -> None:
             array.admission.answer_write_pending()
             array.stop()
             return
-        except ArrayBusyError:  # a writer that was just released has it open
+        except ArrayBusyError:  # A thread whose write was just unblocked still has the array open.
             if time.monotonic() >= end_s:
                 raise
             time.sleep(0.05)
 
 
 def release(array: KernelArray) -> None:
-    """Every pending failure, as after its commit."""
+    """Resolve every pending member failure as if the cluster had committed it."""
     for member in array.table.members.values():
         status = member.dir.flags
         refused = member.dir.unacknowledged and "faulty" not in status
@@ -253,7 +250,7 @@ def release(array: KernelArray) -> None:
 
 
 def external_metadata(bench: Bench) -> str:
-    """An array whose metadata are ours; md writes none, and its first write waits for us."""
+    """Check that md writes no superblock. `start` has checked that the first write waits."""
     area = bench.disks.get(0, 0, SLOT_SECTORS * SECTOR)
     if area != bytes(len(area)):
         raise MisbehavesError("md has written into the area of the superblock")
@@ -262,7 +259,7 @@ def external_metadata(bench: Bench) -> str:
 
 
 def frozen_stays_frozen(bench: Bench) -> str:
-    """Members that differ, everything marked: nothing is copied unless asked for."""
+    """Check that a frozen array copies nothing, even if its members differ and all bits are set."""
     bench.mark_all()
     bench.put(1, 2 * CHUNK_BYTES, b"d" * BLOCK)
     time.sleep(LOOK_S)
@@ -272,7 +269,7 @@ def frozen_stays_frozen(bench: Bench) -> str:
 
 
 def holds_hold(bench: Bench) -> str:
-    """Writes in a held range wait, those elsewhere do not; reads never do."""
+    """Check that writes to a suspended range wait, and that reads and other writes do not."""
     array, inside, outside = bench.array, 32 * BLOCK, 64 * BLOCK
     began_s = time.monotonic()
     bench.hold(inside // SECTOR, (inside + BLOCK) // SECTOR)
@@ -295,7 +292,7 @@ def holds_hold(bench: Bench) -> str:
 
 
 def marked_is_copied(bench: Bench) -> str:
-    """md copies what `bitmap_set_bits` has marked, and nothing else."""
+    """Check that md copies exactly the chunks that `bitmap_set_bits` has marked."""
     array, chunks = bench.array, (3, 4, 17)
     for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS):
         bench.put(1, number * CHUNK_BYTES, b"d" * BLOCK)
@@ -315,19 +312,19 @@ def marked_is_copied(bench: Bench) -> str:
         for number in range(SIZE_SECTORS // BITMAP_CHUNK_SECTORS)
         if bench.data(1, number * CHUNK_BYTES, 1) == b"\0"
     )
-    if set(copied) - {0} != set(chunks):  # chunk 0: that of the first write
+    if set(copied) - {0} != set(chunks):  # The array's first write has marked chunk 0.
         raise MisbehavesError(f"chunks {chunks} were marked, but {copied} were copied")
     return f"{len(chunks)} chunks marked, exactly these copied"
 
 
 def failed_writes_wait(bench: Bench) -> str:
-    """All writes that fail on a member wait until its failure is released."""
-    bench.mark_all()  # without a gate, a failing bitmap write would let them through
+    """Check that all writes that fail on a member wait until the member is unblocked."""
+    bench.mark_all()  # Without an error gate, a failing bitmap write would let the writes complete.
     disks, until = bench.disks, bench.array.md.until
     second_chunk = DATA_OFFSET_SECTORS + BITMAP_CHUNK_SECTORS
     dead = Fault(DATA_OFFSET_SECTORS, second_chunk, dead=True)
     disks.set(1, dead, Fault(second_chunk, disks.sectors, writes_fail=True))
-    # Only writes that are in flight at the first error, and fail after it, could get through.
+    # Only writes that are in flight at the first error, and fail later, could complete early.
     with disks.errors_postponed():
         late = bench.writes(FAILING_OFFSETS[1:], b"f")
         until(lambda: bench.second.dir.writes_in_flight >= WRITES - 1, "writes were not sent")
@@ -338,7 +335,7 @@ def failed_writes_wait(bench: Bench) -> str:
 
 
 def gate_holds_errors(bench: Bench) -> str:
-    """Behind an error gate, that also holds when the bitmap write is the first to fail."""
+    """Check that an error gate holds failed writes even if the bitmap write fails first."""
     bench.disks.set(1, Fault(0, bench.disks.sectors, writes_fail=True))
     _expect_blocked(bench, bench.writes(FAILING_OFFSETS, b"f"))
     return f"{WRITES} of {WRITES} writes waited behind a failing bitmap write"
@@ -379,4 +376,4 @@ CHECKS: Final[tuple[tuple[str, Check, bool], ...]] = (
     ("failed writes wait", failed_writes_wait, True),
     ("error gate", gate_holds_errors, True),
 )
-"""Name, what is done, whether disks have to break."""
+"""For each check: its name, its function, and whether it injects disk errors."""

@@ -1,7 +1,7 @@
-"""A bench for md on this host's kernel: disks in files that break on demand, and parallel writers.
+"""Fixtures for the self-test: disks that fail on demand, and parallel writes.
 
-Each disk is a loop device over a sparse file; where dmsetup is there, a device-mapper device stands
-before it and decides which stretches fail or are slow. Nothing but these files is written.
+Each disk is a loop device over a sparse file. If dmsetup is installed, a device-mapper device above
+the loop device makes chosen ranges fail or respond slowly. Only these files are written.
 """
 
 import mmap
@@ -30,12 +30,12 @@ PATH: Final = f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin"
 
 
 def have(tool: str) -> bool:
-    """Whether the program is installed."""
+    """Return whether the program is installed."""
     return shutil.which(tool, path=PATH) is not None
 
 
 def tool(*words: str, given: str | None = None) -> str:
-    """What the command prints; DriverError with its complaint otherwise."""
+    """Run a command with the input `given` and return its output. Raise DriverError if it fails."""
     try:
         done = subprocess.run(
             words,
@@ -55,7 +55,7 @@ def tool(*words: str, given: str | None = None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What is wrong with the sectors [lo, hi) of a disk: accesses fail, or are slow."""
+    """Injected errors or delays for the sectors [lo, hi) of a disk."""
 
     lo_sectors: int
     hi_sectors: int
@@ -63,11 +63,11 @@ class Fault:
     writes_fail: bool = False
     reads_ms: int = 0
     writes_ms: int = 0
-    dead: bool = False  # all accesses fail, and are never postponed
+    dead: bool = False  # All requests fail at once, even during `errors_postponed`.
 
 
 class TrialDisks:
-    """`count` empty disks, until `close`. breakable: whether `set` may be called."""
+    """A set of empty test disks. If they are `breakable`, `set` can inject faults."""
 
     def __init__(self, folder: Path, count: int, sectors: int, *, breakable: bool = True) -> None:
         self.count = count
@@ -110,12 +110,12 @@ class TrialDisks:
         return self._folder / f"trial{number}"
 
     def set(self, number: int, *faults: Fault) -> None:
-        """These faults, in order of their places, and no others; while I/O goes on."""
+        """Replace a disk's faults while I/O goes on. `faults` must be sorted by sector."""
         self.set_table(number, self._table(number, faults))
 
     @contextmanager
     def errors_postponed(self) -> Iterator[None]:
-        """Requests that are to fail hang until the end of the block, and then fail together."""
+        """Make failing requests hang until this context exits, and then fail together."""
         tool("dmsetup", "suspend", "--noflush", "--nolockfs", f"{self._prefix}-bad")
         try:
             yield
@@ -123,7 +123,7 @@ class TrialDisks:
             tool("dmsetup", "resume", f"{self._prefix}-bad")
 
     def set_table(self, number: int, table: str) -> None:
-        """Any table of device-mapper."""
+        """Replace a disk's device-mapper table."""
         name = self._name(number)
         if self._mapped[name] == table:
             return
@@ -133,7 +133,7 @@ class TrialDisks:
         tool("dmsetup", "resume", name)
 
     def _table(self, number: int, faults: Iterable[Fault]) -> str:
-        """dm-delay takes reads and writes to different devices, after different times."""
+        """Build a table in which dm-delay routes and delays reads and writes separately."""
         loop, bad = self._loops[number], f"/dev/mapper/{self._prefix}-bad"
         lines, at = [], 0
         for fault in faults:
@@ -150,23 +150,22 @@ class TrialDisks:
         return "\n".join(lines)
 
     def loop(self, number: int) -> str:
-        """The loop device below."""
         return self._loops[number]
 
     def get(self, number: int, lo_sectors: int, length_bytes: int) -> bytes:
-        """What is on it, past everything above."""
+        """Read directly from the disk's image file."""
         with self.image(number).open("rb") as file:
             file.seek(lo_sectors * SECTOR)
             return file.read(length_bytes)
 
     def put(self, number: int, lo_sectors: int, data: bytes) -> None:
-        """As another host would write it."""
+        """Write directly to the disk's image file, to imitate another host."""
         with self.image(number).open("r+b") as file:
             file.seek(lo_sectors * SECTOR)
             file.write(data)
 
     def close(self) -> None:
-        """All of it gone, as far as the kernel lets go of it."""
+        """Remove the image files, and all devices that the kernel is willing to release."""
         for name in reversed(list(self._mapped)):
             with suppress(DriverError):
                 tool("dmsetup", "remove", "--retry", name)
@@ -185,7 +184,7 @@ def trial_state(
     disks: int = 2,
     name: str = "selftest",
 ) -> ArrayState:
-    """An array of equal, empty members; size_sectors: of each one's data."""
+    """Return the state of an array whose members are in sync and have `size_sectors` of data."""
     members = (
         Member(
             DeviceId(f"00000000-0000-0000-0000-{number:012d}"),
@@ -220,7 +219,7 @@ def trial_state(
 
 
 def write(path: str, offset_bytes: int, data: bytes) -> None:
-    """Past the page cache, one request. OSError if it fails."""
+    """Write `data` in one request, bypassing the page cache."""
     with mmap.mmap(-1, len(data)) as buffer:
         buffer[:] = data
         fd = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
@@ -231,7 +230,7 @@ def write(path: str, offset_bytes: int, data: bytes) -> None:
 
 
 def read(path: str, offset_bytes: int, length_bytes: int) -> bytes:
-    """Past the page cache. OSError if it fails."""
+    """Read in one request, bypassing the page cache."""
     with mmap.mmap(-1, length_bytes) as buffer:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC)
         try:
@@ -242,7 +241,7 @@ def read(path: str, offset_bytes: int, length_bytes: int) -> bytes:
 
 
 class Writes:
-    """One write at each offset, all at once, each in a thread that may have to wait for good."""
+    """Simultaneous writes, one at each offset. Each has a thread, since it may block for ever."""
 
     def __init__(self, path: str, offsets_bytes: Iterable[int], data: bytes) -> None:
         self.acknowledged: list[int] = []
@@ -276,7 +275,7 @@ class Writes:
         return self._count - len(self.acknowledged) - len(self.failed)
 
     def join(self, limit_s: float) -> bool:
-        """Whether all ended in time."""
+        """Wait up to `limit_s`, and return whether all writes have ended."""
         end_s = time.monotonic() + limit_s
         for thread in self.threads:
             thread.join(max(0.0, end_s - time.monotonic()))

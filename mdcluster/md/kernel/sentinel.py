@@ -1,8 +1,8 @@
-"""One thread that waits for news of all kernel arrays, so that idle ones cost nothing.
+"""One thread that waits for changes in all kernel arrays, so that idle arrays cost nothing.
 
-md notifies most changes on their sysfs files. Two have no notification: a rewritten sector shows
-in the kernel log, and a removed disk in a uevent. Either makes every array due for a check. A slow
-round over all arrays finds whatever was announced nowhere.
+md signals most changes on its sysfs files. A rewritten sector shows only in the kernel log, and a
+removed disk only in a uevent. Either event triggers a check of every array. A slow round-robin
+check of all arrays finds the changes that were not announced at all.
 """
 
 import os
@@ -18,7 +18,7 @@ from typing import Final, Protocol
 from mdcluster.md.kernel.read_errors import KMSG
 
 LOOK_MS: Final = 200
-"""Between two checks of an array that is not at rest."""
+"""The time between two checks of an array that needs polling."""
 ROUND_MS: Final = 1000
 ARRAYS_PER_ROUND: Final = 4
 MD_MESSAGE: Final = b";md/raid"
@@ -27,27 +27,27 @@ _KERNEL_GROUP: Final = 1
 _RECORD_BYTES: Final = 8192
 
 Subscribe = Callable[[int], bool]
-"""Takes a sysfs file to wait on until it is closed. False if it cannot be waited on."""
+"""A function that waits for changes of an open sysfs file. It returns False if it cannot."""
 
 
 class Watched(Protocol):
-    """Both methods run in the sentinel's thread, and must not block."""
+    """An array under watch. Both methods run in the sentinel's thread, and must not block."""
 
     def check(self, subscribe: Subscribe) -> bool:
-        """True asks for another check after LOOK_MS."""
+        """Check the array. Return True to request another check after `LOOK_MS`."""
 
     def close(self) -> None: ...
 
 
 class Sentinel:
-    """Its thread runs while anything is watched. Safe in any thread."""
+    """The thread that checks all watched arrays. It runs only while needed, and is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._watched: deque[Watched] = deque()
         self._due: set[Watched] = set()
         self._removed: list[Watched] = []
-        self._wake_fd: int | None = None  # while the thread runs
+        self._wake_fd: int | None = None  # an eventfd; None while the thread is not running
 
     def add(self, one: Watched) -> None:
         with self._lock:
@@ -94,10 +94,10 @@ class Sentinel:
                 until_ms = min(look_ms, round_ms) if restless or sweeps else round_ms
                 notified, is_news = poller.wait(until_ms - _now_ms())
                 if is_news:
-                    sweeps = 2  # raid10 logs a rewritten sector before it counts it
+                    sweeps = 2  # Check twice, as raid10 logs a rewritten sector before counting it.
 
     def _take_changes(self, due: set[Watched]) -> set[Watched] | None:
-        """Adds those that were woken to `due`. Returns all, or None if the thread is to end."""
+        """Add the woken arrays to `due`. Return all watched arrays, or None to end the thread."""
         with self._lock:
             while self._removed:
                 self._removed.pop().close()
@@ -119,7 +119,7 @@ class _Poller:
         self._wake_fd = wake_fd
         self._epoll.register(wake_fd, select.EPOLLIN)
         self._owners: dict[int, Watched] = {}
-        self._feeds: dict[int, bytes] = {}  # and the text that makes a record news
+        self._feeds: dict[int, bytes] = {}  # the text to look for in each kernel event stream
         self.hears_kernel = False
         with suppress(OSError):
             log_fd = os.open(KMSG, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -138,7 +138,7 @@ class _Poller:
 
     def check(self, one: Watched) -> bool:
         def subscribe(fd: int) -> bool:
-            try:  # edge-triggered: a file that was removed stays ready for ever
+            try:  # Use edge triggering, because a removed sysfs file stays ready for ever.
                 self._epoll.register(fd, select.EPOLLPRI | select.EPOLLET)
             except OSError:
                 return False
@@ -148,7 +148,7 @@ class _Poller:
         return one.check(subscribe)
 
     def wait(self, limit_ms: int) -> tuple[set[Watched], bool]:
-        """Those that md has notified, and whether there is news that may concern any."""
+        """Return the arrays that md has signalled, and whether a kernel event may concern any."""
         notified, is_news = set(), False
         for fd, _ in self._epoll.poll(max(limit_ms, 0) / 1000):
             if fd == self._wake_fd:
@@ -165,7 +165,7 @@ def _has_news(fd: int, text: bytes) -> bool:
         return text in os.read(fd, _RECORD_BYTES)
     except BlockingIOError:
         return False
-    except OSError:  # records were lost
+    except OSError:  # Records were lost, and any of them may have been relevant.
         return True
 
 

@@ -1,4 +1,4 @@
-"""Changes to the shape of a running kernel array: its roles, its size and its bitmap. Blocking."""
+"""Changes to the shape of a running kernel array: its roles, its size and its bitmap."""
 
 import time
 from dataclasses import dataclass, replace
@@ -32,8 +32,8 @@ class Shape:
     roles: Roles
 
     def set_raid_disks(self, raid_disks: int) -> None:
-        """raid1_reshape of drivers/md/raid1.c: members close ranks. Where nobody has written yet it
-        asks for a write-pending to be answered, and waits for that (md_allow_write of md.c)."""
+        """Change a raid1's number of roles, and compact them (raid1.c, raid1_reshape). If the array
+        is clean, md enters write-pending and waits for the driver (md.c, md_allow_write)."""
         if self.md.state.level != 1:
             raise DriverError(
                 f"array {self.md.name}: cannot change the number of devices of a raid10"
@@ -48,7 +48,8 @@ class Shape:
             )
         if raid_disks == self.md.state.raid_disks and any(m.failed for m in held):
             raise DriverError(f"array {self.md.name}: a faulty member still has its role")
-        # md moves no member unless the number changes. With one less it would clear bits.
+        # md compacts the roles only if their number changes, so an unchanged number is raised by
+        # one and lowered again. Lowering it first would let md clear bitmap bits.
         same = self.md.state.raid_disks == raid_disks
         with self.ranges.all_suspended():
             for number in (raid_disks + 1, raid_disks) if same else (raid_disks,):
@@ -64,9 +65,11 @@ class Shape:
         self.record.save()
 
     def set_size(self, size_sectors: int, shown_sectors: int) -> None:
-        """array_size is pinned to the smaller size before component_size changes: md never uses
-        less than it shows (raid1_resize of drivers/md/raid1.c). Of a spectator's array it changes
-        only what it shows (update_size of drivers/md/md.c): that grows when it is started anew."""
+        """Use `size_sectors` of each member, and expose `shown_sectors` of that to applications.
+
+        `array_size` is lowered first, since md never uses less than it exposes (raid1_resize). A
+        spectator changes only `array_size` (update_size), and grows when its array is restarted.
+        """
         if size_sectors != self.md.state.size_sectors and not self.md.read_only:
             self._check_size(size_sectors)
             self.show(min(shown_sectors, self.md.shown_sectors))
@@ -78,14 +81,14 @@ class Shape:
             self.md.shown_sectors = self.md.state.size_sectors
 
     def show(self, size_sectors: int) -> None:
-        """To applications: so much of each member, whatever md uses."""
+        """Set `array_size` so that applications see `size_sectors` of each member."""
         shown = self.md.geometry.array_sectors_of(size_sectors)
         self.md.dir.write("array_size", shown // 2)
         self.md.shown_sectors = size_sectors
 
     def _use(self, size_sectors: int) -> None:
-        """md waits for all I/O where it has a bitmap, and keeps only those bits of it that it has
-        to copy (md_bitmap_resize of drivers/md/md-bitmap.c): all that a member may miss are."""
+        """Set `component_size`. md drains all I/O and keeps only the bits that are marked as needed
+        (md-bitmap.c, md_bitmap_resize), so a degraded array marks all its bits before a shrink."""
         if size_sectors > self.md.state.size_sectors:
             self.reload_gates()
             for member in self.table.members.values():
@@ -103,7 +106,7 @@ class Shape:
         self.reads.apply()
 
     def reload_gates(self) -> None:
-        """Those whose members have grown, or have turned their write caches on."""
+        """Reload the error gates of disks that have grown or have turned their write caches on."""
         gates = [m.gate for m in self.table.members.values() if m.gate and not m.failed]
         if outdated := [x for x in gates if x.device.is_outgrown or x.device.drops_flushes]:
             with self.ranges.all_suspended():
@@ -132,11 +135,11 @@ class Shape:
             )
 
     def set_bitmap(self, slot_offset_sectors: int, chunk_sectors: int = 0) -> None:
-        """Add a bitmap to the running array, or (-1) remove it."""
+        """Add a bitmap to the running array, or remove it if the offset is -1."""
         if self.freezer.syncing:
             raise DriverError(f"array {self.md.name}: cannot change its bitmap during a sync")
         with self.ranges.all_suspended():
-            # A raid1 counts a failed write as drained; that write would have no bit.
+            # A raid1 counts a failed write as drained, and that write would get no bit.
             for gap_s in (0, SAMPLE_GAP_S):
                 time.sleep(gap_s)
                 self.md.until(lambda: self.md.thread_idle, "md did not finish its writes")
@@ -155,7 +158,8 @@ class Shape:
                 self.bitmap.use(self.bitmap.slot if self.bitmap.is_in_use() else None)
 
     def _move_bitmap(self, location: str) -> None:
-        """md refuses that while frozen (md-bitmap.c, location_store); sync_max bars any copying."""
+        """Set `bitmap/location`, which md refuses while frozen (md-bitmap.c, location_store). The
+        array is unfrozen meanwhile, but `sync_max` keeps md from copying."""
         self.roles.protect_spares()
         self.freezer.claim_sync()
         with self.reads.balanced():

@@ -1,4 +1,4 @@
-"""The md device of a kernel array: its shape, sysfs attributes and raid thread. Blocking."""
+"""The md device of a kernel array: its geometry, sysfs attributes and raid thread."""
 
 import errno
 import logging
@@ -32,21 +32,19 @@ DEV: Final = Path("/dev")
 _THREADS: Final = KernelThreads()
 TRY_S: Final = 0.005
 SAMPLE_GAP_S: Final = 0.1
-"""Of two looks that are to show that nothing else fails."""
+"""The time between the two samples that must both show that no other member is failing."""
 GIVE_UP_S: Final = 10.0
 DEVICES_S: Final = 300.0
-"""How long a disk may keep what was sent to it: of a SCSI one five retries of 30 s are usual, and
-resets of its bus."""
+"""How long a disk may take to answer. SCSI commonly makes five retries of 30 s, plus bus resets."""
 SILENT_S: Final = 1.0
 _OPEN_S: Final = 0.5
 _PENDING: Final = "write-pending"
 FIRST_ASKS: Final = ("clean", _PENDING)
-"""States in which md lets the next write wait until it is told `active`. To hold writes then would
-wait for that one (md_write_start and mddev_suspend of drivers/md/md.c)."""
+"""The array states in which md blocks the next write until the driver writes "active". Suspending
+writes in these states would wait for that write (md.c, md_write_start and mddev_suspend)."""
 
 
 def kernel_version() -> tuple[int, int]:
-    """Of the kernel that runs here."""
     major, minor = os.uname().release.split(".")[:2]
     return int(major), int("".join(takewhile(str.isdecimal, minor)) or 0)
 
@@ -58,20 +56,20 @@ older kernel gets the work-arounds for both behaviours."""
 
 
 class ArrayDevice:
-    """kernel_name: of one that runs. root, dev: where sysfs and the device nodes are."""
+    """An array's md device. `kernel_name` is given if it already runs, and `root` is sysfs."""
 
     def __init__(
         self, state: ArrayState, *, read_only: bool, kernel_name: str, root: Path, dev: Path
     ) -> None:
         self.shown_sectors = state.exposed_sectors
-        # as md has it, which need not be what was committed last
+        # This state follows md, which may lag behind the latest commit.
         self.state = replace(state, size_sectors=state.used_sectors, former_sectors=None)
-        self.read_only = read_only  # a spectator's or a snapshot's: md itself writes nothing
-        self.shut = state.readonly and not read_only  # read-only for applications
+        self.read_only = read_only  # md itself writes nothing, on a spectator or for a snapshot.
+        self.shut = state.readonly and not read_only  # The array is read-only for applications.
         self.dir = ArrayDir(kernel_name or kernel_names(state.name)[0], root)
         self.root, self.dev = root, dev
         self.geometry: Geometry = geometry_of(self.state)
-        self.thread: Path | None = None  # of the raid thread in /proc
+        self.thread: Path | None = None  # the /proc directory of md's raid thread
         self.opened: MdDevice | None = None
         self._wants_open = False
         self._opening = threading.Lock()
@@ -82,12 +80,11 @@ class ArrayDevice:
 
     @property
     def device_path(self) -> str:
-        """The block device of the array."""
         return str(self.dev / self.dir.name)
 
     @property
     def holders(self) -> int:
-        """Devices of the kernel that stand on it. (Mounts and programs show when it is stopped.)"""
+        """The number of block devices stacked on the array. Mounts and programs are not counted."""
         try:
             return len(os.listdir(self.dir.path.parent / "holders"))
         except OSError:
@@ -95,7 +92,7 @@ class ArrayDevice:
 
     @property
     def suspended_sectors(self) -> tuple[int, int]:
-        """[lo, hi) in which writes wait; md has these files only once the array runs."""
+        """The range [lo, hi) in which writes wait. It is empty until the array runs."""
         try:
             lo, hi = self.dir.suspended_sectors
         except AttributeFault as error:
@@ -110,7 +107,7 @@ class ArrayDevice:
 
     @property
     def thread_idle(self) -> bool:
-        """Whether the raid thread sleeps: no failed access is being repeated."""
+        """Whether the raid thread is asleep, which shows that md is retrying no failed request."""
         if self.thread is None:
             self.thread = self.find_thread()
         try:
@@ -122,12 +119,13 @@ class ArrayDevice:
         return state is not None and state[1] in "SI"
 
     def find_thread(self) -> Path | None:
-        """md_register_thread of drivers/md/md.c names it so; kernels since 5.17 show all of it."""
+        """Return the /proc directory of the raid thread. md_register_thread gives it this name,
+        which /proc shows in full since Linux 5.17."""
         return _THREADS.find(f"{self.dir.name}_raid{self.state.level}")
 
     @property
     def mismatched_sectors(self) -> int:
-        """What the check or repair under way has found different so far, in whole requests."""
+        """The mismatches that the current check or repair has found. md counts whole requests."""
         return int(self.dir.read("mismatch_cnt"))
 
     @property
@@ -137,7 +135,7 @@ class ArrayDevice:
     def until(
         self, condition: Callable[[], bool], problem: str, patience_s: float = GIVE_UP_S
     ) -> None:
-        """DriverError with the problem if it does not come in time."""
+        """Poll `condition`, and raise DriverError with the text `problem` after `patience_s`."""
         end_s = time.monotonic() + patience_s
         while not condition():
             if time.monotonic() >= end_s:
@@ -145,8 +143,8 @@ class ArrayDevice:
             time.sleep(TRY_S)
 
     def set_faulty(self, number: tuple[int, int]) -> None:
-        """The ioctl takes no lock of md's. A running array is not opened for it: that would wait
-        behind a `sync`, which may be waiting for this very member."""
+        """Fail a member, if possible by the ioctl, which needs no md lock. A running array is not
+        opened for this: open(2) would wait behind a sync(2), which may wait for this member."""
         try:
             if (opened := self.opened) is not None:
                 opened.set_disk_faulty(number)
@@ -158,13 +156,13 @@ class ArrayDevice:
         except (ArrayBusyError, AttributeFault) as error:
             if isinstance(error, AttributeFault) and error.errno != errno.EBUSY:
                 raise
-            # Once md has given up on a last member, it answers EBUSY for the others too.
+            # Once a last member has failed, md returns EBUSY for the other members too.
             if "faulty" not in self.member_dir(number).flags:
                 raise ArrayBusyError(str(error)) from None
 
     def keep_open(self) -> None:
-        """md then refuses other programs a stop or a change to read-only (do_md_stop and
-        md_set_readonly). An open that waits behind a `sync` is completed in the background."""
+        """Keep the device open, so that no other program can stop it or make it read-only
+        (do_md_stop, md_set_readonly). An open that waits for sync(2) finishes in the background."""
 
         def open_device() -> None:
             try:
@@ -184,7 +182,7 @@ class ArrayDevice:
         thread.join(_OPEN_S)
 
     def close(self) -> None:
-        """A close that waits behind a `sync` is completed in the background."""
+        """Close the device. A close that waits for sync(2) finishes in the background."""
         with self._opening:
             opened, self.opened, self._wants_open = self.opened, None, False
         if opened is not None:
@@ -197,7 +195,7 @@ class ArrayDevice:
 
 
 def run_in_thread(step: Callable[[], None], meanwhile: Callable[[], None]) -> None:
-    """Call `meanwhile` until the step has ended. If that raises, the step goes on alone."""
+    """Run `step` in a thread and poll `meanwhile`. If `meanwhile` raises, `step` keeps running."""
     ended, problems = threading.Event(), list[DriverError]()
 
     def work() -> None:

@@ -1,34 +1,31 @@
-"""One sync of an array in the kernel's md, stretch by stretch up to `sync_max`. Blocking.
+"""One sync operation on a kernel array, which advances in steps by raising `sync_max`.
 
-md copies by itself; what is decided here is how far. Rules of this file:
+Guarantee: md copies only where all other nodes have suspended their writes.
 
-* the gate is asked right before `sync_max` is raised: what md may copy then, it copies, even if
-  this process dies or its lease ends meanwhile (others count on that: they hold the window);
-* md passes through all before the position that it is given, copying what its bitmap marks:
-  nothing may be marked there;
-* a stretch is done when md has come to its end, what it copied is flushed, no failure came up and
-  at least what was planned has moved on the members;
-* md may run ahead of a stretch, by a lead that the cluster holds too, but never to where it could
-  finish: nobody watches it between two stretches;
-* when it has finished it is frozen at once, for then md would begin what is due next by itself;
-* md leaps over what is clean, whatever `sync_max` is: by chunks of the bitmap, or thousands of
-  them at once. So it may finish in any stretch behind which nothing is marked;
-* md ends the resync of a raid10 at the first stretch that has one copy left, as if it were complete
-  (drivers/md/raid10.c, raid10_sync_request: chunks_skipped): where a role is vacant we copy it;
-* where a role is vacant md gives it to any spare that is attached, and recovers that one instead
-  (md.c, remove_and_add_spares; since Linux 6.11 behind a resync): then we copy, too;
-* md cannot recover a raid10 by the bitmap in stretches: it steps through what is clean by 64 KiB
-  without giving up its processor, in Linux 6.1 for ever if `sync_max` lies there (raid10.c,
-  raid10_sync_request: giveup). We copy that as well;
-* while a member has to recover md does nothing else. What dead nodes were writing is copied before
-  it goes on, to that member as well: by us, and md reads nothing of that member meanwhile;
-* md cannot copy around bad blocks, and only a raid1 since Linux 6.8 replaces or repairs a member
-  with a bad sector without failing it: in these cases we copy;
-* md overwrites a recovering member even where it cannot read the source (raid1.c,
-  sync_request_write). A returning member may have the only copy there, so we read each window
-  first, and copy by ourselves if that fails;
-* md never comes to the end of a replacement: it would put the old member out of use there and then,
-  while the others read it still. The last piece is copied here; `take_in` follows the commit.
+* The write gate is checked right before `sync_max` is raised. md then copies up to that limit even
+  if the daemon dies or its lease ends, and the other nodes keep the window suspended meanwhile.
+* md also copies every marked chunk below the start position, so no chunk may be marked there.
+* A step is complete when md has reached its end, the data is flushed, no failure has appeared, and
+  the members' I/O counters have grown by at least the planned amount.
+* md may run ahead of a step by a *lead*, which is suspended too. The lead never lets md finish,
+  because nothing watches md between two steps.
+* md skips clean chunks regardless of `sync_max`, so it can finish in any step after which no chunk
+  is marked. The array is then frozen at once, or md would start its next sync by itself.
+
+The driver copies in user space (`copy.py`) where md would go wrong:
+
+* md ends a degraded raid10's resync at the first range with one copy (raid10.c, chunks_skipped).
+* md gives a vacant role to any spare and recovers that instead (md.c, remove_and_add_spares).
+* In a bitmap recovery of a raid10, md crosses clean space without yielding the CPU. Linux 6.1 loops
+  for ever if `sync_max` lies there (raid10.c, raid10_sync_request: giveup).
+* md runs no other sync while a member needs recovery. The dirty chunks of dead nodes must be copied
+  first, also to that member, which md does not read meanwhile.
+* md cannot copy around bad blocks. Only a raid1 since Linux 6.8 can replace or repair a member that
+  has a bad sector without failing the member.
+* md overwrites a recovering member even if the source is unreadable (raid1.c, sync_request_write).
+  A returning member may have the only copy there, so the driver first tries to read each window.
+* At the end of a replacement, md would drop the old member while other nodes still read it. The
+  driver therefore copies the last piece, and `take_in` follows the commit.
 """
 
 import os
@@ -48,12 +45,12 @@ from mdcluster.md.kernel.copy import RefusedError, copy_range, is_readable
 from mdcluster.md.kernel.flush_all import flush_all
 
 LOOK_MS: Final = 20
-"""The first look when md tells nothing (sync_completed is notified at most stops). Later ones
-back off to CHECK_S: each takes the processor from the copy."""
+"""The first polling interval, in case md does not signal `sync_completed`. Later intervals grow to
+`CHECK_S`, because each poll takes CPU time from the sync."""
 CHECK_S: Final = 0.2
-"""How often to look for failed members while md copies."""
+"""How often to check for failed members while md copies."""
 LAST_PIECE_SECTORS: Final = 128
-"""Of a replacement, or a chunk if that is more: md's positions are whole chunks."""
+"""The minimum length of a replacement's last piece, which the driver copies instead of md."""
 _ACTIONS: Final = {
     SyncKind.RESYNC: "resync",
     SyncKind.BITMAP: "resync",
@@ -65,7 +62,7 @@ _BY_BITMAP: Final = (SyncKind.RESYNC, SyncKind.BITMAP)
 
 
 class KernelSync:
-    """One started sync; positions are sync positions (see :mod:`mdcluster.md.raid`)."""
+    """One started sync. Its positions are sync positions, as `md/raid.py` defines them."""
 
     def __init__(
         self, array: KernelArray, kind: SyncKind, position_sectors: int, gate_check: GateCheck
@@ -76,15 +73,17 @@ class KernelSync:
         self._array = array
         self._gate_check = gate_check
         self._end = array.md.geometry.size_sectors
-        # Where md is, in array sectors: at the start all below is certain to be complete.
+        # This is md's position in array sectors. Everything below it is complete.
         self._at_sectors = array.md.geometry.array_range(position_sectors, self._end)[0]
-        self._read_sectors = self._at_sectors  # how far the source was read ahead of md
+        self._read_sectors = self._at_sectors  # the end of the trial reads of the source
         self._mismatched_sectors = 0
-        self._moved_before: int | None = None  # the members' counters, when md entered the lead
+        # If md may have run ahead, this is the I/O counter value from which the next step counts.
+        self._moved_before: int | None = None
         self._stopping = False
         self._finished = False
-        self._here: frozenset[DeviceId] = frozenset()  # who has a role, if we copy and not md
-        self._copying = threading.Lock()  # while we do
+        # If the driver copies instead of md, these members had a role at the start of the sync.
+        self._here: frozenset[DeviceId] = frozenset()
+        self._copying = threading.Lock()  # held while the driver copies in user space
 
     @property
     def by_bitmap(self) -> bool:
@@ -95,7 +94,7 @@ class KernelSync:
         return self.kind in _BY_BITMAP and self._array.bitmap.slot is not None
 
     def start(self) -> None:
-        """md's thread runs up to the position, and sleeps there."""
+        """Start the sync. md's thread advances to the start position and sleeps there."""
         array = self._array
         recovering = array.table.recovering
         if recovering and self.kind not in (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR):
@@ -105,7 +104,7 @@ class KernelSync:
         self._set_recovery_start()
         if self.kind is SyncKind.RECOVER and array.bitmap.slot is not None and self.by_bitmap:
             with array.roles.marking():
-                array.bitmap.slot.merge_own()  # all that the members have missed
+                array.bitmap.slot.merge_own()  # Mark every write that the members have missed.
         here = self._goes_astray()
         if self._passes_dirty(by_md=not here):
             raise DriverError(
@@ -123,12 +122,13 @@ class KernelSync:
             raise
 
     def _goes_astray(self) -> bool:
-        """Whether md would do something else, end too early or never: see this file's rules."""
+        """Return whether the driver must copy instead of md. The file's header lists the cases."""
         array = self._array
         replaces = any(m.entry.replacement for m in array.table.recovering)
         if array.bad_blocks.any or (replaces and array.md.geometry.level == 10):
             return True
-        # Our copy suspends all writes of this host, too high a price for hours in the background.
+        # Copying in user space suspends all local writes. That is too costly for the repair after a
+        # crash, which runs in the background for hours.
         repairs = self.kind is SyncKind.REPAIR and not self.after_crash
         if array.reads.uses_failfast and (replaces or repairs):
             return True
@@ -151,41 +151,40 @@ class KernelSync:
         put = self._array.md.dir.write
         at = self.position_sectors if self.kind is SyncKind.RECOVER else self._at_sectors
         if self.kind in _BY_BITMAP:
-            put("resync_start", 0 if self.by_bitmap else at)  # without a bitmap md starts there
+            put("resync_start", 0 if self.by_bitmap else at)  # Without a bitmap, md starts at `at`.
         else:
             self._array.reads.balance()
         if self.kind in LOOKING:
             self._forget_recovery()
-        # md says for a moment that a sync runs whenever it has looked whether one is due
-        # (md_check_recovery of drivers/md/md.c), and moves neither limit then.
+        # md briefly reports a running sync whenever it checks whether a sync is due (md.c,
+        # md_check_recovery). It refuses to change either limit then, so both writes are retried.
         self._array.table.retry(partial(put, "sync_min", 0))
         self._array.table.retry(partial(put, "sync_max", at))
-        if self.kind in LOOKING:  # md's thread begins at 0 again, after it is said to run
+        if self.kind in LOOKING:  # Without `sync_min`, md would start a check or repair at 0.
             self._array.table.retry(partial(put, "sync_min", at))
-        with (
-            self._array.ranges.all_suspended()
-        ):  # or md waits for accesses before it says that it began
+        # Unless writes are suspended, md waits for I/O before it reports that the sync has begun.
+        with self._array.ranges.all_suspended():
             self._array.freezer.start_action(_ACTIONS[self.kind])
             self._array.md.until(self._has_begun, f"md did not start the {self.kind}")
 
     def _forget_recovery(self) -> None:
-        """A member that fails leaves md with one to do, though there is nobody to recover. Since
-        Linux 6.11 it would go through that instead of the check (md.c: md_error, md_do_sync)."""
+        """Clear the recovery that md schedules after a member fails, even without a spare. Since
+        Linux 6.11, md would run that instead of the check (md.c, md_error and md_do_sync)."""
         self._array.md.dir.write("sync_action", "idle")
         self._array.md.until(
             lambda: self._array.md.dir.read("sync_action") == "idle", "md did not become idle"
         )
 
     def _has_begun(self) -> bool:
-        """Since Linux 6.7 its thread is started by a work queue, some time later."""
+        """Return whether md's sync thread runs. Since Linux 6.7, it starts asynchronously."""
         array = self._array
         return array.md.dir.sync_completed_sectors is not None and (
             array.md.dir.read("sync_action") == _ACTIONS[self.kind]
         )
 
     def _set_recovery_start(self) -> None:
-        """md goes on at the position that the cluster knows, not at the one it remembers; below it
-        reads of a raid10 go to who recovers as well."""
+        """Make md resume a recovery at the cluster's position instead of its own. Below that
+        position, a raid10 also reads from the recovering members."""
         wanted = 0 if self.by_bitmap or self.kind in LOOKING else self.position_sectors
         moved = [m for m in self._array.table.recovering if m.dir.recovery_start_sectors != wanted]
         if moved:
@@ -193,8 +192,8 @@ class KernelSync:
                 self._array.roles.change_role(moved, wanted)
 
     def _passes_dirty(self, *, by_md: bool) -> bool:
-        """Whether it would copy below the position, where nobody holds anything. What md copies by
-        itself may not be marked, if a member failed since the bits were set."""
+        """Return whether the sync would copy below its start, where no writes are suspended. md may
+        also copy unmarked chunks there, if a member has failed since the bits were set."""
         array, at = self._array, self._at_sectors
         if array.bitmap.slot is None or not self.by_bitmap:
             return False
@@ -203,9 +202,9 @@ class KernelSync:
         )
 
     def limit(self, hi_sectors: int, lead_sectors: int = 0) -> SyncStep:
-        """Copy up to `hi`, and let md go on to `lead`, where the next call has to end.
+        """Copy up to `hi_sectors`. md may go on to `lead_sectors`, where the next call must end.
 
-        DriverError if it fails or is stopped, GateShutError from the gate.
+        Raise DriverError if the sync fails or is stopped, and GateShutError from the write gate.
         """
         array, lo, hi = self._array, self.position_sectors, min(hi_sectors, self._end)
         self._refuse_if_pending()
@@ -230,7 +229,7 @@ class KernelSync:
             uncounted = self._to_the_last_piece(lo)
         else:
             self._to_the_end()
-        # Counted at once: what md copies of the lead must not hide what it left out before.
+        # Measure now, so that I/O in the lead cannot hide sectors that md skipped in this step.
         in_lead = self._copied_in_lead(hi, allowed) if slides else 0
         after, copies = self._moved(), self._copies()
         self._flush()
@@ -239,18 +238,18 @@ class KernelSync:
             raise DriverError(f"array {array.md.name}: md met a bad sector in the {self.kind}")
         found = self._found()
         moved = max((after - before) // copies + uncounted - in_lead, 0)
-        # What exceeds this step counts for the next, but not more than md can have copied of it.
+        # Surplus I/O counts for the next step, up to the amount that md can have copied ahead.
         lead_max = copies * (allowed_sectors - end_sectors)
         self._moved_before = max(before + copies * planned, after - lead_max) if slides else None
         if not all(m.dir.is_counted for m in self._counted()):
-            moved = planned  # md has reached the limit without an error; nothing more can be seen
+            moved = planned  # Without I/O counters, reaching the limit is the only evidence.
         if array.bitmap.slot is not None and self.kind is not SyncKind.CHECK:
             array.bitmap.slot.copied(self._at_sectors, end_sectors)
         self.position_sectors, self._at_sectors = hi, end_sectors
         return SyncStep(hi, planned, min(moved, planned), self._next_copied(hi), found)
 
     def _read_ahead(self, end_sectors: int) -> None:
-        """Raises if md could not read what it is about to copy to a returning member."""
+        """Raise DriverError if the source of a returning member's next window is unreadable."""
         array, slot = self._array, self._array.bitmap.slot
         returns = any(m.entry.by_bitmap for m in array.table.recovering)
         if not returns or end_sectors <= self._read_sectors:
@@ -264,8 +263,8 @@ class KernelSync:
             raise DriverError(f"array {array.md.name}: a read failed in the {self.kind}")
 
     def _next_copied(self, position: int) -> int:
-        """A degraded md also copies the chunks that this host has written since the sync began.
-        Taken for clean, any number of them would fall into a single window."""
+        """Return the next position that md will copy. A degraded md also copies the chunks that
+        this host has written during the sync, and skipping them would make a window unbounded."""
         array, needed = self._array, self.next_dirty(position)
         if (
             needed == position
@@ -287,7 +286,7 @@ class KernelSync:
         extents = [(self._at_sectors, end_sectors)]
         if slot is not None and self.by_bitmap:
             extents = list(slot.needed_in(*extents[0]))
-        listed = self._array.bad_blocks.unreadable  # what is listed later may have been skipped
+        listed = self._array.bad_blocks.unreadable  # The copy may skip ranges that are added later.
         copied, found, unreadable = self._copy_held(extents)
         self._refuse_if_stopped()
         self._refuse_if_pending()
@@ -304,14 +303,12 @@ class KernelSync:
         return SyncStep(hi, copied, copied, self.next_dirty(hi), found, unreadable)
 
     def _copy_held(self, extents: Iterable[tuple[int, int]]) -> tuple[int, int, Ranges]:
-        """By us. Nothing else is written meanwhile: the others hold the range, and this host all.
-
-        A member that refuses has failed, as it has for md where md copies.
-        """
+        """Copy `extents` in user space, with all local writes suspended. The other nodes have
+        suspended the window. A member whose I/O fails is reported as failed, as md would do."""
         array = self._array
         try:
             with array.ranges.all_suspended(), self._copying:
-                self._refuse_if_pending()  # else the first copy may lack what a held write has
+                self._refuse_if_pending()  # The source could lack the data of a blocked write.
                 listed = array.bad_blocks.unreadable
                 steps = [
                     copy_range(array.table, x, self._may_copy, self.kind, listed) for x in extents
@@ -341,7 +338,8 @@ class KernelSync:
         self._finish()
 
     def _to_the_last_piece(self, lo: int) -> int:
-        """Returns the sectors that we copied past the gates, whose counters miss them."""
+        """Let md copy all but the last piece of a replacement, and copy that piece in user space.
+        Return the sectors that bypassed the error gates, and are missing from their counters."""
         array = self._array
         last = self._end - max(LAST_PIECE_SECTORS, array.md.geometry.chunk_sectors)
         if last > lo:
@@ -349,12 +347,12 @@ class KernelSync:
         array.freezer.freeze()
         *_, unreadable = self._copy_held([array.md.geometry.array_range(max(lo, last), self._end)])
         if unreadable:
-            array.bad_blocks.avoid(unreadable)  # so we copy when the step is repeated
+            array.bad_blocks.avoid(unreadable)  # The repeated step then copies in user space.
         self._finished = True
         return self._end - max(lo, last) if any(m.gate for m in self._counted()) else 0
 
     def _to_the_end(self) -> None:
-        """The last stretch; md then sees recovered members as in sync."""
+        """Let md finish the sync. It then considers the recovered members in sync."""
         self._array.md.dir.write("sync_max", "max")
         self._finish()
 
@@ -381,14 +379,16 @@ class KernelSync:
             array.record.set_copies_all(False)
 
     def interrupt(self) -> None:
-        """The step under way, and any later one, raises; `stop` is to follow."""
+        """Make the current step and all later steps raise. The caller must call `stop` later."""
         self._stopping = True
         self._array.freezer.freeze()
-        with self._copying:  # not for who waits for its hold: that may need what follows this
+        # Wait for a user-space copy to end. A step that is still suspending writes is not waited
+        # for, because it may depend on the caller's next action.
+        with self._copying:
             pass
 
     def stop(self) -> None:
-        """Frozen: nothing is copied any more when it returns. Positions are the cluster's."""
+        """Stop the sync and freeze the array. Nothing is copied after this returns."""
         self.interrupt()
         self._array.bad_blocks.excuse_sync_errors()
         self._array.bad_blocks.window = None
@@ -396,15 +396,15 @@ class KernelSync:
         self._array.reads.apply()
 
     def next_dirty(self, from_sectors: int) -> int:
-        """The next sync position with something to copy; the size of a member if none."""
+        """Return the next sync position that needs copying, or the member size if there is none."""
         if self._array.bitmap.slot is None or not self.by_bitmap:
             return min(from_sectors, self._end)
         return next_dirty(self._array, from_sectors)
 
-    # --- waiting ------------------------------------------------------------------------------
+    # --- waiting for md -----------------------------------------------------------------------
 
     def _wait(self, md_sectors: int | None) -> None:
-        """Until md is there (None: nowhere) or has ended. It drains before it says either."""
+        """Wait until md has finished, or has completed all I/O below `md_sectors` if given."""
         place = self._array.md.dir.path / "sync_completed"
         fd = os.open(place, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -413,7 +413,7 @@ class KernelSync:
             began_s = time.monotonic()
             check_s = began_s + CHECK_S
             while True:
-                done = os.pread(fd, 64, 0).split()[0]  # also rearms the poll
+                done = os.pread(fd, 64, 0).split()[0]  # The read also rearms the poll.
                 on_the_way = done.isdigit() and (md_sectors is None or int(done) < md_sectors)
                 if not on_the_way or self._stopping or time.monotonic() >= check_s:
                     if self._is_at(md_sectors):
@@ -449,21 +449,21 @@ class KernelSync:
         if problem := flush_all([member.path for member in self._copied()]):
             raise DriverError(f"array {self._array.md.name}: {problem}")
 
-    # --- how much -----------------------------------------------------------------------------
+    # --- measuring progress -------------------------------------------------------------------
 
     def _copied(self) -> list[Attached]:
         members = self._array.table.members.values()
         return [m for m in members if m.entry.role >= 0 and not m.failed]
 
     def _copies(self) -> int:
-        """On how many members each planned sector moves at the least."""
+        """Return the minimum number of members that read or write each planned sector."""
         if self.kind is SyncKind.RECOVER:
             return max(1, len(self._array.table.recovering))
         geometry = self._array.md.geometry
         return len(self._copied()) if geometry.level == 1 else geometry.copies
 
     def _found(self) -> int:
-        """Sectors that differed since the last time it was asked."""
+        """Return the number of mismatched sectors that md has found since the last call."""
         if self.kind not in LOOKING:
             return 0
         before, self._mismatched_sectors = (
@@ -479,14 +479,14 @@ class KernelSync:
         return self._array.table.recovering if self.kind is SyncKind.RECOVER else self._copied()
 
     def _planned(self, lo: int, hi: int, end_sectors: int) -> int:
-        """raid10 recovers by devices: the sectors of each; otherwise sectors of the array."""
+        """Return the sectors to copy: of each device for a full recovery, else of the array."""
         slot = self._array.bitmap.slot
         if slot is not None and self.by_bitmap:
             return slot.needed_sectors(self._at_sectors, end_sectors)
         return hi - lo if self.kind is SyncKind.RECOVER else end_sectors - self._at_sectors
 
     def _copied_in_lead(self, hi: int, allowed: int) -> int:
-        """How much md must have copied beyond `hi`, by the position that it reports."""
+        """Return how many sectors md must have copied beyond `hi`, judging by its position."""
         lo, slot = self._md_position(hi), self._array.bitmap.slot
         done = min(self._array.md.dir.sync_completed_sectors or 0, self._md_position(allowed))
         if done <= lo:
@@ -497,14 +497,14 @@ class KernelSync:
         return self._array.md.geometry.copy_range(lo, hi)
 
     def _md_position(self, position: int) -> int:
-        """md counts a recovery by device, all else by the array."""
+        """Convert a sync position to md's unit: device sectors for recovery, else array sectors."""
         if self.kind is SyncKind.RECOVER:
             return position
         return self._copy_range(0, position)[1]
 
 
 def next_dirty(array: KernelArray, from_sectors: int) -> int:
-    """The next sync position that is to be copied by the bitmap; the size of a member if none."""
+    """Return the next sync position that the bitmap marks, or the member size if there is none."""
     size = array.md.geometry.size_sectors
     lo, _ = array.md.geometry.copy_range(from_sectors, size)
     found = array.bitmap.slot.next_needed(lo) if array.bitmap.slot is not None else None

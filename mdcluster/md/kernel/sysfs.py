@@ -1,12 +1,11 @@
-"""md's sysfs attributes, read and written with errors in words. Blocking; no decisions.
+"""Access to md's sysfs attributes, with readable error messages.
 
-Below ``/sys/block/<md name>/md`` the kernel shows one directory for each array
-(Documentation/admin-guide/md.rst; drivers/md/md.c, ``md_default_attrs``, ``rdev_default_attrs``).
-Sizes are as md takes them: sectors of 512 bytes, but KiB in ``component_size`` and ``dev-*/size``,
-bytes in ``chunk_size`` and ``bitmap/chunksize``.
+Each array has a directory /sys/block/NAME/md (Documentation/admin-guide/md.rst; md_default_attrs
+and rdev_default_attrs in md.c). Sizes are in sectors of 512 bytes, except for KiB in
+`component_size` and `dev-*/size`, and bytes in `chunk_size` and `bitmap/chunksize`.
 
-Reads take no lock of md. Writes of most attributes take its ``reconfig_mutex``, and may wait for
-whoever has it, or for the I/O that they drain: call them in threads that may be lost.
+Reads take no md lock. Most writes take `reconfig_mutex`, and may wait for its holder or for the I/O
+that they drain. Write only from a worker thread that can be abandoned.
 """
 
 import errno
@@ -23,12 +22,12 @@ from mdcluster.md.kernel import _helper, _syscalls
 
 SYS: Final = Path("/sys")
 READ_BYTES_MAX: Final = 1 << 16
-"""sysfs gives at most a page; this is more than any kernel's page."""
+"""A read size above any kernel's page size. sysfs returns at most one page."""
 
 _UNREACHABLE: Final = frozenset(
     ("blocked", "created-blocked", "offline", "transport-offline", "resetting", "connecting")
 )
-"""States of SCSI disks (drivers/scsi/scsi_sysfs.c) and of controllers (drivers/nvme/host)."""
+"""The states in which a SCSI disk (scsi_sysfs.c) or an NVMe controller cannot be reached."""
 
 _ADVICE: Final = {
     errno.EBUSY: "it is in use, or an operation is in progress",
@@ -43,7 +42,7 @@ _ADVICE: Final = {
 
 
 class AttributeFault(DriverError):
-    """An attribute could not be read or written: which, of what, with which value, and why."""
+    """A sysfs attribute could not be read or written. The message names the path and the cause."""
 
     def __init__(self, path: Path, value: str | None, error: OSError) -> None:
         self.errno = error.errno or 0
@@ -59,12 +58,12 @@ class AttributeFault(DriverError):
 
 @lru_cache(maxsize=4096)
 def _below(folder: Path, name: str) -> Path:
-    """Joining a path takes longer than reading the attribute."""
+    """Join a path. The result is cached, because joining takes longer than reading an attribute."""
     return folder / name
 
 
 def read_attribute(path: Path) -> str:
-    """Its text, without the line's end. Raises AttributeFault."""
+    """Return an attribute's text without surrounding white space, or raise AttributeFault."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -76,8 +75,7 @@ def read_attribute(path: Path) -> str:
 
 
 def set_writable(path: Path, on: bool) -> None:
-    """sysfs refuses even root to open a file for writing that has no write bit (fs/kernfs/file.c,
-    kernfs_fop_open). Raises AttributeFault."""
+    """Allow or forbid writes to an attribute. sysfs enforces this for root (kernfs_fop_open)."""
     try:
         path.chmod(0o644 if on else 0o444)
     except OSError as error:
@@ -85,7 +83,7 @@ def set_writable(path: Path, on: bool) -> None:
 
 
 def write_attribute(path: Path, value: str | int) -> None:
-    """One write(2) of the whole text, as sysfs wants it. Raises AttributeFault."""
+    """Write `value` in a single write(2), as sysfs requires, or raise AttributeFault."""
     text = str(value)
     try:
         _helper.call(_syscalls.write, str(path), text.encode("ascii"))
@@ -95,7 +93,7 @@ def write_attribute(path: Path, value: str | int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class MemberDir:
-    """One member's directory ``md/dev-<name>``. path: that directory."""
+    """One member's sysfs directory, `md/dev-NAME`."""
 
     path: Path
 
@@ -112,55 +110,54 @@ class MemberDir:
 
     @property
     def flags(self) -> frozenset[str]:
-        """The words of `state`: in_sync, faulty, blocked, spare, external_bbl, write_error ..."""
+        """The flags in the member's `state` file, such as `in_sync`, `faulty` and `blocked`."""
         return frozenset(self.read("state").split(",")) - {""}
 
     @property
     def slot(self) -> int:
-        """The role, -1 for none."""
+        """The member's role, or -1 if it has none."""
         text = self.read("slot")
         return int(text) if text.isdecimal() else -1
 
     @property
     def unacknowledged(self) -> tuple[tuple[int, int], ...]:
-        """(first sector, length) of errors that md holds writes for."""
+        """The (first sector, length) of each error for which md still blocks writes."""
         return _extents(self.read("unacknowledged_bad_blocks"))
 
     @property
     def bad_blocks(self) -> tuple[tuple[int, int], ...]:
-        """(first sector, length) that md does not read, acknowledged or not."""
+        """The (first sector, length) of each range that md avoids, acknowledged or not."""
         return _extents(self.read("bad_blocks"))
 
     @property
     def errors(self) -> int:
-        """Read errors that md has corrected, by writing to the member what another one had."""
+        """The number of read errors that md has corrected by rewriting the block from a mirror."""
         return _number(self.read("errors"))
 
     @property
     def recovery_start_sectors(self) -> int | None:
-        """Valid below this; None: everywhere."""
+        """The sector below which the member's data is valid, or None if all of it is valid."""
         text = self.read("recovery_start")
         return None if text == "none" else _number(text)
 
     @property
     def block(self) -> Path:
-        """Its directory as a block device, with `stat` and `inflight`."""
+        """The member's sysfs directory as a block device, which has `stat` and `inflight`."""
         return _below(self.path, "block")
 
     @property
     def is_gone(self) -> bool:
-        """Whether the host has lost the device (pulled, unmapped), which md keeps all the same."""
+        """Whether the disk was pulled or unmapped. md still lists such a disk as a member."""
         return not self.block.exists()
 
     @property
     def has_no_path(self) -> bool:
-        """Whether its transport is blocked, or all its paths are: what is sent to it waits in a
-        queue, and none of that counts as in flight (block/blk-mq.c, blk_mq_check_inflight)."""
+        """Whether the disk's transport is blocked on all paths. Its requests then wait in a queue,
+        and do not count as in flight (block/blk-mq.c, blk_mq_check_inflight)."""
         return _has_no_path(self.block)
 
     def count_accesses(self) -> None:
-        """Have the kernel do so, which can be switched off for speed: else none seems to be in
-        flight, and nothing to be copied."""
+        """Turn on `queue/iostats`. The driver needs it to see I/O in flight and sync progress."""
         for place in (self.block, self.block / ".."):
             with suppress(AttributeFault):
                 if read_attribute(place / "queue/iostats") == "0":
@@ -169,8 +166,7 @@ class MemberDir:
 
     @property
     def in_flight(self) -> tuple[int, int]:
-        """Reads and writes outstanding on the device, whoever sent them
-        (Documentation/block/stat.rst)."""
+        """The device's outstanding reads and writes, from all users on this host."""
         reads, writes, *_ = (*self._counted("inflight"), 0, 0)
         return reads, writes
 
@@ -180,26 +176,29 @@ class MemberDir:
 
     @property
     def answered(self) -> int:
-        """Requests that have returned since the host was started."""
+        """The number of requests that the device has completed since boot."""
         counted = self._counted("stat")
         return sum(counted[n] for n in (0, 4, 11, 15) if n < len(counted))
 
     @property
     def sectors_moved(self) -> int:
-        """Read and written since the host was started, whoever did."""
+        """The sectors read and written since boot, by all users on this host."""
         counted = self._counted("stat")
         return counted[2] + counted[6] if len(counted) > 6 else 0
 
     @property
     def sectors_written(self) -> int:
-        """Since boot, by any program on this host."""
+        """The sectors written since boot, by all users on this host."""
         counted = self._counted("stat")
         return counted[6] if len(counted) > 6 else 0
 
     @property
     def is_counted(self) -> bool:
-        """False where the kernel keeps no statistics: multipath NVMe on Linux 6.1, and its
-        partitions on any. A member has been read before it is attached, unless it is a gate."""
+        """Whether the kernel keeps I/O statistics for the device.
+
+        It keeps none for multipath NVMe on Linux 6.1, or for partitions of it on any version. Every
+        disk is read before it is attached, so zero means no statistics, except for an error gate.
+        """
         return self.sectors_moved > 0 or (self.block / "dm").exists()
 
     def _counted(self, attribute: str) -> list[int]:
@@ -208,7 +207,7 @@ class MemberDir:
 
 @dataclass(frozen=True, slots=True)
 class ArrayDir:
-    """One array's directory ``/sys/block/<name>/md``."""
+    """One array's sysfs directory, `/sys/block/NAME/md`."""
 
     name: str
     root: Path = SYS
@@ -228,46 +227,46 @@ class ArrayDir:
 
     @property
     def state(self) -> str:
-        """clear, inactive, readonly, read-auto, clean, active, write-pending, active-idle ..."""
+        """md's `array_state`, such as "inactive", "readonly", "active" or "write-pending"."""
         return self.read("array_state")
 
     @property
     def suspended_sectors(self) -> tuple[int, int]:
-        """[lo, hi) in which writes wait, in sectors of the array."""
+        """The range [lo, hi) in which writes wait, in array sectors."""
         return _number(self.read("suspend_lo")), _number(self.read("suspend_hi"))
 
     @property
     def resync_start_sectors(self) -> int | None:
-        """Equal below this; None: everywhere."""
+        """The sector below which all members are equal, or None if they are equal everywhere."""
         text = self.read("resync_start")
         return None if text == "none" else _number(text)
 
     @property
     def sync_completed_sectors(self) -> int | None:
-        """How far the running sync is, complete; None if none runs or it waits to begin."""
+        """The position up to which the sync is complete, or None if no sync is running."""
         word = self.read("sync_completed").split("/")[0].strip()
         return int(word) if word.isdecimal() else None
 
     @property
     def is_accessed(self) -> bool:
-        """Whether md has what a program has read or written, and did not answer yet."""
+        """Whether the array has application reads or writes in flight."""
         return any(_numbers(self.path.parent / "inflight"))
 
     @property
     def writes_in_flight(self) -> int:
-        """Those of programs, which md has admitted and not answered yet."""
+        """The number of application writes that md has admitted and not yet completed."""
         return sum(_numbers(self.path.parent / "inflight")[1:])
 
     @property
     def request_counts(self) -> tuple[list[int], list[int]]:
-        """Reads and writes of programs: completed, and in flight."""
+        """The applications' completed [reads, writes], and their [reads, writes] in flight."""
         stat = [*_numbers(_below(self.path, "../stat")), *[0] * 9]
         in_flight = [*_numbers(self.path.parent / "inflight"), 0, 0] if stat[8] else [0, 0]
         return [stat[0], stat[4]], in_flight[:2]
 
     @property
     def write_count(self) -> int | None:
-        """Writes that md has completed; None if the statistics are switched off."""
+        """The number of writes that md has completed, or None if statistics are switched off."""
         counted = _numbers(_below(self.path, "../stat"))
         return (
             counted[4] if counted and any(_numbers(_below(self.path, "../queue/iostats"))) else None
@@ -277,7 +276,7 @@ class ArrayDir:
         return MemberDir(self.path / f"dev-{name}")
 
     def members(self) -> Iterator[MemberDir]:
-        """All that are attached now, in the order of their names."""
+        """Yield all attached devices, sorted by name."""
         try:
             names = sorted(n for n in os.listdir(self.path) if n.startswith("dev-"))
         except OSError as error:
@@ -287,7 +286,7 @@ class ArrayDir:
 
 
 def block_name(number: tuple[int, int], root: Path = SYS) -> str:
-    """The kernel's name of the block device with this major and minor. Raises AttributeFault."""
+    """Return the kernel's name of the block device with this major and minor number."""
     link = root / "dev" / "block" / f"{number[0]}:{number[1]}"
     try:
         return os.path.basename(os.readlink(link))
@@ -296,7 +295,7 @@ def block_name(number: tuple[int, int], root: Path = SYS) -> str:
 
 
 def external_arrays(kind: str, root: Path = SYS) -> tuple[ArrayDir, ...]:
-    """The arrays whose metadata is managed externally by `kind`, whatever their state."""
+    """Return all arrays whose metadata type is "external:" plus `kind`, in any state."""
     found = []
     try:
         names = sorted(os.listdir(root / "block"))
@@ -308,29 +307,29 @@ def external_arrays(kind: str, root: Path = SYS) -> tuple[ArrayDir, ...]:
             if array.exists() and array.read("metadata_version") == f"external:{kind}":
                 found.append(array)
         except AttributeFault:
-            continue  # it went away under our eyes
+            continue  # The array has just been removed.
     return tuple(found)
 
 
 def _has_no_path(block: Path) -> bool:
-    """Of a SCSI disk or a controller of NVMe, or of all that a device of device-mapper has."""
+    """Return whether a SCSI or NVMe disk, or every disk below a mapped device, is unreachable."""
     try:
         below = list((block / "slaves").iterdir())
     except OSError:
-        below = []  # a partition has none
+        below = []  # A partition has no `slaves` directory.
     if below or (block / "dm").exists():
         return all(map(_has_no_path, below))
     for place in (block, block / ".."):
         with suppress(AttributeFault):
             return read_attribute(place / "device/state") in _UNREACHABLE
-        with suppress(AttributeFault):  # multipath NVMe: the device is the subsystem
+        with suppress(AttributeFault):  # For multipath NVMe, `device` is the subsystem.
             if (place / "device/subsysnqn").exists():
                 return "live" not in map(read_attribute, place.glob("device/nvme*/state"))
     return False
 
 
 def _numbers(path: Path) -> list[int]:
-    """Nothing of a device that is gone."""
+    """Return the numbers in an attribute, or an empty list if the device is gone."""
     try:
         return [_number(word) for word in read_attribute(path).split()]
     except AttributeFault as error:

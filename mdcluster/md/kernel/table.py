@@ -1,7 +1,4 @@
-"""The members of a kernel array: which hold the data, which have failed, which keep md waiting.
-
-Blocking, but it changes nothing in md.
-"""
+"""The member table of a kernel array, and queries about its members. It changes nothing in md."""
 
 import errno
 import time
@@ -35,9 +32,9 @@ _PASSING: Final = (errno.EBUSY, errno.EAGAIN)
 class MemberTable:
     md: ArrayDevice
     gates: Gates | None
-    members: Mapping[DeviceId, Attached] = field(default_factory=dict)  # see `add`
-    just_failed: tuple[Attached, ...] = ()  # in sync until then; since the last `activate`
-    was_degraded: bool = False  # md has marked what it wrote meanwhile as needed
+    members: Mapping[DeviceId, Attached] = field(default_factory=dict)  # replaced, never mutated
+    just_failed: tuple[Attached, ...] = ()  # in-sync members that failed since the last `activate`
+    was_degraded: bool = False  # md has run degraded, and marked its writes for the next sync.
     members_changed: Callable[[], None] = lambda: None
     failure_due: Callable[[], None] = lambda: None
 
@@ -50,7 +47,7 @@ class MemberTable:
         return self.md.geometry
 
     def member_statuses(self) -> tuple[MemberStatus, ...]:
-        """In the order of roles, spares last."""
+        """Return the members' statuses in the order of their roles, with spares last."""
         found = sorted(
             self.members.values(), key=lambda m: (m.entry.role < 0, m.entry.role, m.entry.number)
         )
@@ -58,7 +55,7 @@ class MemberTable:
 
     @property
     def writes_in_flight(self) -> int:
-        """On members that are not faulty."""
+        """The number of writes in flight to members that have not failed."""
         members = (
             m for m in self.members.values() if not (m.gate and (m.failed or m.held_at_gate))
         )
@@ -66,27 +63,27 @@ class MemberTable:
 
     @property
     def in_outage(self) -> bool:
-        """Whether a gate is retrying a member's I/O."""
+        """Whether an error gate is retrying a member's I/O."""
         return any(member.in_outage for member in self.members.values())
 
     @property
     def waits_at_gate(self) -> bool:
-        """Whether md waits for something that has no deadline: a path, or this node's lease."""
+        """Whether an error gate holds I/O until a path or this node's I/O lease returns."""
         gates = (member.gate for member in self.members.values())
         return self.in_outage or any(gate and gate.failure.paused for gate in gates)
 
     @property
     def waits_for_devices(self) -> bool:
-        """Whether a member has any access that did not return yet: md may be waiting for that."""
+        """Whether md may be waiting for a request that a member has not yet completed."""
         for member in self.members.values():
-            with suppress(AttributeFault):  # it is being taken out
+            with suppress(AttributeFault):  # The member is being removed.
                 if member.owes_io:
                     return True
         return self.md.dir.is_accessed and not self.held_by_failure()
 
     def why_not_change(self) -> str:
-        """What md would wait for, in words: a failure that is not released, or a member that has
-        answered nothing for SILENT_S although it was asked."""
+        """Return why a change of members would block, or ''. The reason is a pending failure, or a
+        member that has completed none of its requests for `SILENT_S`."""
         end_s = time.monotonic() + SILENT_S
         before = {member: member.dir.answered for member in self.members.values()}
         while True:
@@ -97,7 +94,7 @@ class MemberTable:
             time.sleep(TRY_S)
 
     def held_by_failure(self) -> str:
-        """Which member's failure is not released yet, in words ('' for none)."""
+        """Return a text that names a member whose failure still blocks writes, or ''."""
         return self.refused_by(self.members.values())
 
     @staticmethod
@@ -110,33 +107,33 @@ class MemberTable:
 
     @property
     def has_reason_to_wait(self) -> bool:
-        """Whether md may come back from whatever it is at, however long that takes."""
+        """Whether a pending failure or a slow disk explains a delay, so that md is not hung."""
         return bool(self.held_by_failure()) or self.waits_for_devices
 
     @property
     def is_quiet(self) -> bool:
-        """No failure, nothing on its way: nothing can be hidden behind a write-pending."""
+        """Whether no failure is pending, md is retrying no request, and no write is in flight."""
         return not self.held_by_failure() and self.md.thread_idle and not self.writes_in_flight
 
     @property
     def vacant(self) -> frozenset[int]:
-        """The roles that nobody has."""
+        """The roles that have no working member."""
         in_use = {m.entry.role for m in self.members.values() if not m.failed}
         return frozenset(range(self.md.geometry.raid_disks)) - in_use
 
     @property
     def recovering(self) -> list[Attached]:
-        """Members with a role that are written and not yet in sync, for the cluster."""
+        """The members that have a role and get writes, but are not yet committed as in sync."""
         members = self.members.values()
         return [m for m in members if m.entry.role >= 0 and not m.good and not m.failed]
 
     def add(self, member: Attached) -> None:
-        """All are replaced at once, for other threads look at them at any time."""
+        """Add a member. The mapping is replaced, because other threads read it without a lock."""
         member.dir.count_accesses()
         if member.gate is not None:
             member.gate.mirrors = partial(self._mirrors, member)
             member.gate.is_last = partial(self._is_alone_in_md, member)
-            member.gate.on_due = lambda: self.failure_due()  # noqa: PLW0108 - it is set later
+            member.gate.on_due = lambda: self.failure_due()  # noqa: PLW0108 - late binding
         self.members = {**self.members, member.device: member}
 
     def _mirrors(self, member: Attached) -> list[list[Disk]]:
@@ -145,14 +142,14 @@ class MemberTable:
         return [[m.disk for m in good if m.entry.role in group] for group in groups]
 
     def _is_alone_in_md(self, member: Attached) -> bool:
-        """A mirror that is failed but not yet released still counts: md would drop this one."""
+        """Return whether md sees a last copy. A failed mirror counts until md has set it faulty."""
         others = (m for m in self.members.values() if m is not member and m.good)
         roles = {m.entry.role for m in others if "faulty" not in m.dir.flags}
         groups = (group for group in self.geometry.groups if member.entry.role in group)
         return member.good and any(group.isdisjoint(roles) for group in groups)
 
     def remove(self, device: DeviceId) -> None:
-        """md has let go of it."""
+        """Forget a member that md has removed, and remove its error gate."""
         member = self.members.get(device)
         self.members = {d: m for d, m in self.members.items() if d != device}
         if member and member.gate and self.gates:
@@ -165,8 +162,7 @@ class MemberTable:
         return member
 
     def in_sync_besides(self, member: Attached) -> list[Attached]:
-        """The others for which md calls a write done once they have it: also who has recovered, if
-        no commit says so yet."""
+        """Return the other members that md considers in sync, even if no commit says so yet."""
         others = [m for m in self.members.values() if m is not member and not m.failed]
         return [m for m in others if "in_sync" in m.dir.flags]
 
@@ -183,7 +179,7 @@ class MemberTable:
         return [*self.just_failed, *(m for m in in_use if "faulty" in m.dir.flags)]
 
     def is_last_good(self, member: Attached) -> bool:
-        """Whether data would be lost to reads without it."""
+        """Return whether `member` has the only in-sync copy of some data."""
         good = {
             m.entry.role
             for m in self.members.values()
@@ -196,29 +192,29 @@ class MemberTable:
 
     @property
     def has_single_copy(self) -> bool:
-        """Whether some data has one copy in sync."""
+        """Whether some data has only one in-sync copy."""
         return any(self.is_last_good(member) for member in self.members.values())
 
     @property
     def wants_gates(self) -> bool:
-        """A read-only array acknowledges no write."""
+        """Whether members get error gates. A read-only array has no writes to protect."""
         return self.gates is not None and self.gates.enabled and not self.md.read_only
 
     @property
     def ungated(self) -> list[Attached]:
-        """Members in use that should have a gate: an earlier daemon attached them without."""
+        """The members in use that should have an error gate, but were attached without one."""
         members = self.members.values()
         return [m for m in members if self.wants_gates and not m.gate and not m.failed]
 
     @property
     def strangers(self) -> list[MemberDir]:
-        """What md has attached, and this driver did not."""
+        """The devices that are attached to md but unknown to this driver."""
         known = {member.dir.name for member in self.members.values()}
         return [place for place in self.md.dir.members() if place.name not in known]
 
     def retry(self, step: Callable[[], None]) -> None:
-        """Until md takes it: it may be busy for a moment, or until a device has answered.
-        AttributeFault of the last try."""
+        """Repeat `step` while md is busy: for `GIVE_UP_S`, or for `DEVICES_S` while md waits for a
+        disk. Then raise the last AttributeFault."""
         now_s = time.monotonic()
         end_s, last_s = now_s + GIVE_UP_S, now_s + DEVICES_S
         while True:

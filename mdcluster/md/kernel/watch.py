@@ -1,15 +1,14 @@
-"""What the kernel's md tells of one array by itself: failures, and writes that it holds.
+"""Watching one kernel array for member failures and blocked writes.
 
-The sentinel's thread reads the array's files when it may have changed. What they call for may wait
-long, so each of these jobs gets a thread for as long as it has work:
+The sentinel's thread reads the array's sysfs files when they may have changed. The responses can
+block for a long time, so each of these jobs has its own thread while it has work:
 
-* the watcher reads `state`, `unacknowledged_bad_blocks` and `errors` of each member, looks whether
-  its device is there, and tells each failure once.
-* the responder answers a write-pending that came by itself (the first write, the end of a sync):
-  only of an array that was activated, and only after two samples SAMPLE_GAP_S apart in which
-  nothing was failed, in flight or being repeated. Whoever changes the array may wait for that very
-  answer while holding md's lock.
-* an array that another program has unfrozen is frozen again. That may wait for a failed write,
+* The watcher reads each member's `state`, `unacknowledged_bad_blocks` and `errors`, checks that the
+  device exists, and reports each failure once.
+* The responder ends a write-pending state that md entered by itself, at the first write or after a
+  sync. The array must be activated, and two samples `SAMPLE_GAP_S` apart must show no failure,
+  retry or write in flight. Another thread may be waiting for this while it holds md's lock.
+* The refreezer freezes an array that another program has unfrozen. It may wait for a failed write,
   which only the watcher can report.
 """
 
@@ -32,21 +31,20 @@ from mdcluster.md.kernel.state import SAMPLE_GAP_S
 from mdcluster.md.kernel.sysfs import READ_BYTES_MAX
 
 RETRY_MS: Final = 1
-"""Doubles while writes wait for an answer: md notifies write-pending only once."""
+"""The first delay between attempts to end write-pending, which md signals only once. It doubles."""
 _WELL: Final = {
     "state": re.compile(rb"(?!.*(faulty|blocked|write_error))"),
     "unacknowledged_bad_blocks": re.compile(rb"\s*$"),
     "errors": re.compile(rb"0\s*$"),
 }
-"""How the files of a member begin while nothing is wrong with it."""
+"""The patterns that a healthy member's sysfs files match."""
 
 Report = Callable[[DeviceId, str, Doubt], None]
-"""Called in the watcher's thread, once for each failure, and once more if it comes into doubt:
-DriverEvents.member_failed."""
+"""The callback for a member failure. It is called again if the failure's `Doubt` changes."""
 
 
 class Watch:
-    """Watches one array, from `start` to `stop`."""
+    """The jobs that watch one array, from `start` to `stop`."""
 
     def __init__(
         self,
@@ -69,23 +67,23 @@ class Watch:
         self._refreezer = _Job(f"refreeze {array.md.dir.name}", self._refreeze)
 
     def start(self) -> None:
-        """A second call only wakes the watcher."""
+        """Start watching. A second call only triggers a check."""
         self._array.table.members_changed = self._array.table.failure_due = self.wake
         self._sentinel.add(self)
         if self._closing.is_set():
             self._sentinel.remove(self)
 
     def stop(self) -> None:
-        """A job that is under way ends at its next look."""
+        """Stop watching, without waiting for the jobs that are still running."""
         self._closing.set()
         self._sentinel.remove(self)
 
     def wake(self) -> None:
-        """Look again now: the members have changed."""
+        """Trigger a check now, because the members have changed."""
         self._sentinel.wake(self)
 
     def check(self, subscribe: Subscribe) -> bool:
-        """Start the jobs that are due. Returns whether to check again without a notification."""
+        """Start the jobs that are due. Return whether to check again without a notification."""
         array = self._array
         members = array.table.members
         troubled = (
@@ -95,7 +93,7 @@ class Watch:
             or array.link.is_contested
         )
         pending = unfrozen = False
-        with contextlib.suppress(OSError, DriverError):  # the array is being stopped
+        with contextlib.suppress(OSError, DriverError):  # The array is being stopped.
             pending, unfrozen = self._signs.is_write_pending, array.freezer.was_unfrozen
         if troubled:
             self._watcher.run()
@@ -103,7 +101,7 @@ class Watch:
             self._responder.run()
         if unfrozen:
             self._refreezer.run()
-        # md counts the read errors of its own sync without a word.
+        # md sends no notification when it counts a read error of its own sync.
         unannounced = array.freezer.syncing or not self._signs.notified
         return troubled or pending or unfrozen or unannounced
 
@@ -121,18 +119,18 @@ class Watch:
     def _check_rewritten(self) -> None:
         if not self._array.bad_blocks.unreadable:
             return
-        with contextlib.suppress(DriverError):  # a member is being removed
+        with contextlib.suppress(DriverError):  # A member is being removed.
             marks = [member.dir.bad_blocks for member in self._array.table.members.values()]
             if marks != self._marks and (rewritten := self._array.bad_blocks.rewritten()):
                 self._report_bad_sectors(rewritten, None)
             self._marks = marks
 
     def _refreeze(self) -> None:
-        with contextlib.suppress(DriverError):  # retried at the next look
+        with contextlib.suppress(DriverError):  # The next check tries again.
             self._array.freezer.refreeze()
 
     def look(self) -> None:
-        """Tell what has failed since the last look."""
+        """Report the member failures that are new since the last call."""
         members = self._array.table.members
         self._told = {device: told for device, told in self._told.items() if device in members}
         for member in members.values():
@@ -143,12 +141,12 @@ class Watch:
                 self._told.pop(member.device, None)
             elif self._told.get(member.device) != told:
                 self._told[member.device] = told
-                if doubt is Doubt.MISSED and member.gate:  # no path error gets past a gate
+                if doubt is Doubt.MISSED and member.gate:  # The error gate rules out a path error.
                     self._report_failed_reads(member)
                 self._report(member.device, why, doubt)
 
     def _report_failed_reads(self, member: Attached) -> None:
-        """With `failfast`, a read of md's own sync fails it too, and no sector is logged."""
+        """Report the sectors of the failed read, or the sync window if `failfast` logged none."""
         window = self._array.bad_blocks.window
         found = failed_reads(kernel_log(), self._array.md.dir.name, member.dir.name)
         if not found and window and self._array.reads.uses_failfast:
@@ -157,15 +155,15 @@ class Watch:
             self._report_bad_sectors(found, member.device)
 
     def _why_failed(self, member: Attached) -> tuple[str, Doubt]:
-        """'' while it works, or while the failure is known by a commit."""
+        """Return the cause of a member's failure, or '' if it works or the failure is committed."""
         changes = member.changes
         if member.failed or member.changing:
             return "", Doubt.NONE
         status, errors = status_of(member), _corrected_errors(member)
         if (errors or status.unacknowledged_errors) and self._array.bad_blocks.excuse_sync_errors():
             status, errors = status_of(member), _corrected_errors(member)
-        gone = member.is_gone and not self._array.md.read_only  # a spectator fails nobody's member
-        if member.failed or member.changes != changes:  # what was seen may be our own doing
+        gone = member.is_gone and not self._array.md.read_only  # A spectator never fails a member.
+        if member.failed or member.changes != changes:  # The driver may have caused this status.
             return "", Doubt.NONE
         if errors:
             text = f"{errors} read error(s); the kernel has rewritten the blocks"
@@ -179,15 +177,15 @@ class Watch:
             answers = member.gate is not None and member.phase is not Phase.FAILING
             refused = answers and self._array.table.is_last_good(member)
             return "a write failed and is blocked", Doubt.REFUSED if refused else Doubt.NONE
-        if gone:  # md learns of it by the next access, and a spare has none
+        if gone:  # md would notice only at the next request, and a spare gets no requests.
             return "the device is gone", Doubt.NONE
         return "", Doubt.NONE
 
-    # --- writes that wait ----------------------------------------------------------------------
+    # --- write-pending -------------------------------------------------------------------------
 
     def _respond(self) -> None:
         retry_ms = RETRY_MS
-        with contextlib.suppress(OSError, DriverError):  # retried at the next check
+        with contextlib.suppress(OSError, DriverError):  # The next check tries again.
             while self._array.admission.activated and self._array.md.dir.state == "write-pending":
                 self._answer()
                 if self._closing.wait(retry_ms / 1000):
@@ -195,14 +193,14 @@ class Watch:
                 retry_ms = min(2 * retry_ms, LOOK_MS)
 
     def _answer(self) -> None:
-        """The very first write finds nothing in flight: it need not wait for a second sample."""
+        """End write-pending if md is quiet. The first write skips the pause between the samples."""
         if not self._calm_for(SAMPLE_GAP_S if self._wrote else 0.0):
             return
         self._array.admission.answer_write_pending()
         self._wrote = True
 
     def _calm_for(self, gap_s: float) -> bool:
-        """Two samples, this far apart; soon looked at again if they are not both calm."""
+        """Return whether two samples, `gap_s` apart, show no failure, retry or write in flight."""
         for wait_s in (gap_s, 0.0):
             if not self._array.table.is_quiet:
                 self._closing.wait(0.005)
@@ -212,7 +210,7 @@ class Watch:
 
 
 class _Job:
-    """Runs `work` in a thread, and once more if it is asked for meanwhile."""
+    """A job that runs `work` in a thread, and repeats it if `run` was called meanwhile."""
 
     def __init__(self, name: str, work: Callable[[], None]) -> None:
         self._name, self._work = name, work
@@ -236,7 +234,7 @@ class _Job:
 
 
 class _Signs:
-    """A cheap test for whether all is well, on files that are held open for md's notifications."""
+    """A cheap health test of one array, on sysfs files that stay open for md's notifications."""
 
     def __init__(self, array: KernelArray) -> None:
         self._array = array
@@ -246,14 +244,14 @@ class _Signs:
         self.notified = False
 
     def seen(self, members: Mapping[DeviceId, Attached], subscribe: Subscribe) -> bool:
-        """Whether any of them may have failed, besides those known to."""
+        """Return whether any member may have failed, other than those already marked as failed."""
         try:
             if members is not self._members:
                 self._open(members, subscribe)
             for member, fd, well in self._files:
                 if not (member.failed or well.match(os.pread(fd, READ_BYTES_MAX, 0))):
                     return True
-        except OSError:  # one is being taken out
+        except OSError:  # A member is being removed.
             self.close()
             return True
         return not all(m.failed or os.access(_disk_of(m), os.F_OK) for m in members.values())
@@ -288,7 +286,7 @@ def _disk_of(member: Attached) -> str:
 
 
 def _corrected_errors(member: Attached) -> int:
-    """Read errors that md has answered by writing (raid1.c and raid10.c, fix_read_error)."""
+    """Return how many read errors md has fixed by rewriting (fix_read_error), or 0 if unknown."""
     try:
         return member.dir.errors
     except DriverError:
