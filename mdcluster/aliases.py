@@ -1,4 +1,4 @@
-"""Released import paths of modules that have moved. Both paths give the same module object."""
+"""Old import paths of modules that have moved. Both paths give the same module object."""
 
 import sys
 from collections.abc import Callable
@@ -84,7 +84,7 @@ MOVED = {
 
 
 class _Importer:
-    """Finder and loader. Not derived from importlib.abc, whose import slows every command."""
+    """A finder and loader for the old paths. It avoids `importlib.abc`, which imports slowly."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         return ModuleSpec(name, self) if name in MOVED else None  # type: ignore[arg-type]
@@ -97,16 +97,16 @@ class _Importer:
 
 
 def install() -> None:
-    """Goes first, so that a file left behind by an older installation is never loaded."""
+    """Put the importer first, so that a file left by an older installation is never loaded."""
     sys.meta_path.insert(0, _Importer())
 
 
 def forward_to(module: str) -> Callable[[str], object]:
-    """The `__getattr__` of a package that has taken the name of a module."""
+    """Return a `__getattr__` for a package that replaced a module. It forwards to `module`."""
     package = module.rpartition(".")[0]
 
     def attribute(name: str) -> object:
-        # `from package import submodule` asks here first; forwarding that could import in a circle.
+        # `from package import submodule` arrives here too. Forwarding it could be circular.
         if name.isidentifier() and find_spec(f"{package}.{name}") is not None:
             return import_module(f"{package}.{name}")
         return getattr(import_module(module), name)

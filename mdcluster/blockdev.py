@@ -6,11 +6,11 @@ from pathlib import Path
 
 SYS = Path("/sys")
 GATE_PREFIX = "mdcluster-gate-"
-"""Of the device-mapper devices that the kernel driver puts between md and a member."""
+"""The name prefix of error gates, the device-mapper devices between md and its members."""
 
 
 def sysfs_dir(path: str) -> Path | None:
-    """None if the path is not a block device."""
+    """Return the sysfs directory of a block device, or None if `path` is not a block device."""
     try:
         status = os.stat(path)
     except OSError:
@@ -18,14 +18,14 @@ def sysfs_dir(path: str) -> Path | None:
     if not stat.S_ISBLK(status.st_mode):
         return None
     link = f"{SYS}/dev/block/{os.major(status.st_rdev)}:{os.minor(status.st_rdev)}"
-    try:  # one readlink costs a tenth of `resolve`, and polls call this for every member
+    try:  # One readlink costs a tenth of `resolve`, and polls call this for every member.
         return Path(os.path.normpath(os.path.join(link, "..", os.readlink(link))))
     except OSError:
         return Path(link)
 
 
 def attribute(device: Path, name: str) -> str:
-    """Empty if this kind of device does not have it."""
+    """Return the text of a sysfs attribute, or '' if the device lacks it."""
     try:
         return (device / name).read_text(errors="replace").strip()
     except OSError:
@@ -37,20 +37,20 @@ def is_gate(device: Path) -> bool:
 
 
 def write_cache(device: Path) -> str:
-    """ "write back" or "write through"; a partition has its disk's."""
+    """Return "write back" or "write through". A partition has the cache mode of its disk."""
     return attribute(
         device / ".." if attribute(device, "partition") else device, "queue/write_cache"
     )
 
 
 def stacked_on(device: Path) -> set[str]:
-    """The names of its partitions, and of all devices that are built on it or on them."""
+    """Return the names of a device's partitions, and of all devices stacked on any of them."""
     above = [*device.glob("holders/*"), *(one.parent for one in device.glob("*/partition"))]
     return {name for one in above for name in (one.name, *stacked_on(one))}
 
 
 def disks_below(device: Path) -> list[Path]:
-    """The whole disks under a partition or a device-mapper stack; a disk gives itself."""
+    """Return the whole disks below a partition or mapped device, or else the device itself."""
     if attribute(device, "partition"):
         device = device.parent
     slaves = sorted(device.glob("slaves/*"))
@@ -58,7 +58,7 @@ def disks_below(device: Path) -> list[Path]:
 
 
 def path_states(path: str) -> dict[str, bool]:
-    """Whether each path to a device is up: the disks of a multipath map, or NVMe controllers."""
+    """Return whether each path to a device is up. A path is a SCSI disk or an NVMe controller."""
     device = sysfs_dir(path)
     found = {}
     for disk in disks_below(device) if device else ():
@@ -69,7 +69,7 @@ def path_states(path: str) -> dict[str, bool]:
 
 
 def wwid(path: str) -> str:
-    """Of the one LUN or namespace that the device lies on; empty if unknown."""
+    """Return the WWID of the single LUN or namespace below the device, or '' if it is unknown."""
     device = sysfs_dir(path)
     disks = disks_below(device) if device else []
     found = {attribute(disk, "device/wwid") or attribute(disk, "wwid") for disk in disks}
@@ -77,13 +77,13 @@ def wwid(path: str) -> str:
 
 
 def command_timeout_ms(path: str) -> int:
-    """The longest of its disks; 0 if none has one."""
+    """Return the longest command timeout of the disks below the device, or 0 if none has one."""
     device = sysfs_dir(path)
     return max(map(_timeout_ms, disks_below(device) if device else ()), default=0)
 
 
 def _timeout_ms(disk: Path) -> int:
-    """A multipath NVMe namespace has no queue; its paths start with the module's value."""
+    """Return a disk's timeout. Multipath NVMe has none of its own, so use the module's default."""
     own = attribute(disk, "queue/io_timeout")
     if own.isdecimal():
         return int(own)
@@ -92,7 +92,7 @@ def _timeout_ms(disk: Path) -> int:
 
 
 def duplicate_advice(one: str, other: str) -> str:
-    """For two paths with the same metadata. Wiping a second path to a disk would wipe the disk."""
+    """Return advice for two paths with the same metadata, which may be one disk or a clone."""
     first, second = wwid(one), wwid(other)
     if first and first == second:
         return (

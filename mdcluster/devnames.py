@@ -1,29 +1,29 @@
-"""What the kernel calls an array, and so its device: the same on every host that can. Pure.
+"""The kernel's device names for arrays.
 
-An array called by a number is `/dev/md0`, as mdadm has it (mdadm.8, DEVICE NAMES), any other one
-`/dev/md_NAME`; all are `/dev/md/NAME` (drivers/md/md.c, add_named_array).
+An array whose name is a number becomes `/dev/md0` and so on, as with mdadm (mdadm.8, DEVICE NAMES).
+Any other array becomes `/dev/md_NAME` (md.c, add_named_array). All are also `/dev/md/NAME`.
 """
 
 from typing import Final
 
 NUMBERS: Final = 512
-"""The kernel gives the minors from here on to arrays called md_NAME (md.c, mddev_alloc_unit)."""
+"""The first minor number that the kernel gives to arrays named md_NAME (md.c, mddev_alloc_unit)."""
 _NUMERALS: Final = frozenset(map(str, range(NUMBERS)))
 
 
 def is_number(name: str) -> bool:
-    """Whether an array of this name can be `/dev/mdN`: 0 to 511, written as the kernel does."""
+    """Return whether `name` can become `/dev/mdN`: a number below 512 without leading zeros."""
     return name in _NUMERALS
 
 
 def kernel_names(name: str) -> tuple[str, ...]:
-    """What the kernel may call an array, the first one if it can."""
+    """Return the kernel names that an array can have, in order of preference."""
     always = f"md_{name}"
     return (f"md{name}", always) if is_number(name) else (always,)
 
 
 def plain_name(text: str) -> str:
-    """The name of an array in `/dev/md/NAME`, `/dev/md_NAME`, `/dev/mdN` or NAME."""
+    """Extract an array's name from `/dev/md/NAME`, `/dev/md_NAME`, `/dev/mdN` or NAME."""
     for prefix in ("/dev/md/", "/dev/md_"):
         if text.startswith(prefix):
             return text[len(prefix) :]

@@ -1,7 +1,7 @@
-"""The root of every error that mdcluster raises on purpose.
+"""The base class of every error that mdcluster raises on purpose.
 
-Each package derives its own tree from :class:`MdclusterError`, so that a shell can turn
-anything foreseen into one clear line and an exit code, and let only a bug be a traceback.
+Each package derives its errors from `MdclusterError`. A program can thus turn any expected error
+into one clear line and an exit code, and only a bug produces a traceback.
 """
 
 from typing import ClassVar
@@ -14,13 +14,13 @@ __all__ = ["IF_MEANT", "IF_OVERWRITTEN", "MdclusterError"]
 
 
 class MdclusterError(Exception):
-    """Something foreseen went wrong; the text says what, where, why and what to do."""
+    """An expected error. Its message says what failed, where and why, and how to fix it."""
 
     default_code: ClassVar[Code] = Code.FAILED
 
     @property
     def refusal(self) -> Reason:
-        """The `Reason` it was raised with, or its text with the code of its class."""
+        """The `Reason` that the error was raised with, or else its text with `default_code`."""
         given = self.args[0] if self.args else ""
         if isinstance(given, Reason):
             return given

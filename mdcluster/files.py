@@ -1,5 +1,4 @@
-"""Reading a file whose name comes from outside: bounded in size and in time, whatever it is. And
-making the entries of a directory last."""
+"""File helpers: reading untrusted paths with size and time limits, and syncing directories."""
 
 import errno
 import os
@@ -11,10 +10,10 @@ PATIENCE_S: Final = 5.0
 
 
 def read_bounded(path: Path | str, bytes_max: int, *, follow: bool = True) -> bytes:
-    """All of it, or its first ``bytes_max`` + 1 bytes: one too many says that it is too long.
+    """Read at most `bytes_max` + 1 bytes. The extra byte shows that the file is too long.
 
-    A pipe (a shell's ``<(...)``) is read until its end; one that gives nothing for PATIENCE_S is
-    an error. follow: False refuses a symbolic link. Raises OSError; ValueError for no path at all.
+    A pipe, such as a shell's `<(...)`, times out after `PATIENCE_S` without data. `follow=False`
+    refuses a symbolic link. Raise OSError, or ValueError if `path` is malformed.
     """
     flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | (0 if follow else os.O_NOFOLLOW)
     fd = os.open(path, flags)
@@ -39,7 +38,7 @@ def _read(fd: int, most: int) -> bytes:
 
 
 def sync_dir(path: Path) -> None:
-    """Its entries survive a power cut from now on. Raises OSError."""
+    """Make the directory's entries durable, or raise OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

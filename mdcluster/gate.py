@@ -1,12 +1,13 @@
-"""The write gate: every superblock, ring, bitmap and resync write of this node asks here.
+"""The write gate: the lease check before each superblock, ring, bitmap and resync write.
 
-Open on the writer under a live lease, shut elsewhere; shut by default. The lease is looked at
-right before each write (`check`), on the clock that goes on while the machine sleeps
-(CLOCK_BOOTTIME).
+Guarantee: at most one node's write gate is open. The gate is shut by default. The core opens it
+only on the writer and only until its lease ends, and no other node is elected before then. `check`
+reads the clock right before each write, so the gate shuts in time even if the event loop stalls.
+That clock is CLOCK_BOOTTIME, which keeps running while the machine sleeps. A write that has already
+passed the check can still land late (`core/leader/former_writers.py`).
 
-What a node may always write to a shared disk is its own: its bitmap slot and its ring.
-Those writes do not pass here; :class:`mdcluster.metadata.device.DeviceWriter` takes the
-check it is given, and the driver gives it the one that fits.
+A node may always write its own bitmap slot and its own ring. Those writes bypass the gate: their
+`DeviceWriter` gets a check that never raises.
 """
 
 import time
@@ -20,21 +21,21 @@ class GateShutError(MdclusterError):
 
 
 def boottime_ms() -> int:
-    """Milliseconds of CLOCK_BOOTTIME: grows through suspend, never set back."""
+    """Return CLOCK_BOOTTIME in milliseconds. It runs during a suspend, and is never set back."""
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000
 
 
 class Gate:
-    """Opened and shut by the core's effects only. Safe to `check` from any thread."""
+    """The write gate. Only the core's effects open and shut it. Any thread may call `check`."""
 
     def __init__(self, clock_ms: Callable[[], int] = boottime_ms) -> None:
         self._clock_ms = clock_ms
-        # One tuple, replaced whole: a reader in another thread sees old or new, never a mix.
+        # Term and deadline are replaced as one tuple, so that other threads never see a mix.
         self._grant: tuple[int, int] = (0, 0)
         self._refused = 0
 
     def open(self, term: int, until_ms: int) -> None:
-        """Open, or keep open, for `term` until `until_ms`. An older term never reopens it."""
+        """Open the gate until `until_ms`. Raise GateShutError if a newer term has opened it."""
         if term < self._grant[0]:
             raise GateShutError(f"write gate: cannot open term {term} after term {self._grant[0]}")
         self._grant = (term, until_ms)
@@ -43,7 +44,7 @@ class Gate:
         self._grant = (self._grant[0], 0)
 
     def check(self) -> None:
-        """Raise unless a gated write may be issued now."""
+        """Raise GateShutError unless the gate is open now."""
         term, until_ms = self._grant
         now_ms = self._clock_ms()
         if now_ms < until_ms:
@@ -65,5 +66,5 @@ class Gate:
 
     @property
     def refused(self) -> int:
-        """How many writes were refused since the start."""
+        """The number of writes that the gate has refused."""
         return self._refused

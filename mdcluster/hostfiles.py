@@ -40,7 +40,7 @@ def files(root: Path) -> Iterator[tuple[Path, Path]]:
 
 
 def links(root: Path) -> Iterator[tuple[Path, Path]]:
-    """The units find the commands only in systemd's fixed search path."""
+    """Yield (command, link) pairs for commands that lie outside systemd's fixed search path."""
     scripts = Path(sysconfig.get_path("scripts"))
     if scripts not in (Path("/usr/bin"), Path("/usr/local/bin")):
         for name in COMMANDS:
@@ -63,7 +63,7 @@ def install(root: Path, python: str | None) -> Iterator[Path]:
 
 
 def _staging_path(target: Path) -> Path:
-    """Files are renamed into place, because udev or Pacemaker may read them at any moment."""
+    """Return a temporary name for `target`, since udev or Pacemaker must not see a partial file."""
     target.parent.mkdir(parents=True, exist_ok=True)
     staged = target.with_name(f".{target.name}.new")
     staged.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""How names, times and sizes are written, in whatever is printed or told. Quick to import."""
+"""Formatting of names, times and sizes for output. This module must stay quick to import."""
 
 import time
 from typing import Final
@@ -7,7 +7,7 @@ _UNITS: Final = ((1 << 31, "M", 20, 10**6), (1 << 41, "G", 30, 10**9), (None, "T
 
 
 def printable(text: str) -> str:
-    """With what a terminal would act on or cannot show as escapes (a name comes from a disk)."""
+    """Escape unprintable characters, so that a name read from a disk cannot control a terminal."""
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape", "surrogatepass").decode()
         for char in text
@@ -15,8 +15,8 @@ def printable(text: str) -> str:
 
 
 def shell_value(text: str) -> str:
-    """The value of a KEY=value line that is safe to `eval`. Unlike shlex.quote, it leaves letters
-    beyond ASCII unquoted, so that ordinary values are byte for byte those of mdadm."""
+    """Quote the value of a KEY=value line so that it is safe to `eval`. Unlike `shlex.quote`, leave
+    non-ASCII letters unquoted, so that ordinary values match mdadm's output byte for byte."""
     text = printable(text)
     if all(char.isalnum() or char in "@%+=:,./-_" for char in text):
         return text
@@ -24,13 +24,13 @@ def shell_value(text: str) -> str:
 
 
 def utc(time_s: float) -> str:
-    """``2026-01-31T12:00:00.000Z``, of seconds since the epoch."""
+    """Format seconds since the epoch as `2026-01-31T12:00:00.000Z`."""
     whole = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time_s))
     return f"{whole}.{int(time_s * 1000) % 1000:03d}Z"
 
 
 def _scaled(size_bytes: int) -> tuple[str, int, int]:
-    """mdadm's choice of unit, and hundredths of it: binary and decimal, rounded."""
+    """Return mdadm's unit letter, and the size in hundredths of the binary and decimal unit."""
     limit_unit = next(unit for unit in _UNITS if unit[0] is None or size_bytes < unit[0])
     _, letter, shift, decimal = limit_unit
     binary = (size_bytes * 200 // (1 << shift) + 1) // 2
@@ -42,7 +42,7 @@ def _hundredths(value: int) -> str:
 
 
 def human_size(size_bytes: int) -> str:
-    """` (64.00 MiB 67.11 MB)` as mdadm appends it; nothing below 5000 KiB."""
+    """Format a size as mdadm does, like ` (64.00 MiB 67.11 MB)`. Return '' below 5000 KiB."""
     if size_bytes < 5000 * 1024:
         return ""
     letter, binary, decimal = _scaled(size_bytes)
@@ -50,7 +50,7 @@ def human_size(size_bytes: int) -> str:
 
 
 def human_size_brief(size_bytes: int, *, binary: bool = False) -> str:
-    """`67.11MB` as in `--export`, `64.00MiB` if binary (`--query`); nothing below 5000 KiB."""
+    """Format a size like `67.11MB`, or like `64.00MiB` if `binary`. Return '' below 5000 KiB."""
     if size_bytes < 5000 * 1024:
         return ""
     letter, in_binary, decimal = _scaled(size_bytes)

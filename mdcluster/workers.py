@@ -1,10 +1,9 @@
-"""Accesses to devices in threads that may be lost: each with a deadline, one a device at a time.
+"""Worker threads for device I/O that may hang, with deadlines and one call per device at a time.
 
-A thread that hangs in the kernel can be neither ended nor waited for. So each access has a
-daemon thread to itself; one that came back is kept for the next. Whoever waits for an access
-gives up at the deadline, but the device stays taken until the access has truly returned: a
-late write is never overtaken by a newer one, and a device that hangs is refused at once instead
-of taking one more thread for each attempt.
+A thread that hangs in the kernel can be neither killed nor joined. Each call therefore has its own
+daemon thread, which is reused if the call returns. The caller gives up at the deadline, but the
+device stays locked until the call has really returned. A newer write thus never overtakes a late
+write, and a hanging device is refused at once instead of using up another thread.
 """
 
 import asyncio
@@ -21,23 +20,24 @@ from mdcluster.errors import MdclusterError
 
 
 class AccessLateError(MdclusterError):
-    """A device did not answer in time; what was asked of it may still happen."""
+    """A device did not answer in time. The request may still take effect later."""
 
 
 THREADS_MAX = 128
 SPARE_MAX = 8
-"""Threads kept for the next accesses: starting one takes longer than a write of 4 KiB."""
+"""The number of idle threads to keep. Starting a thread takes longer than a write of 4 KiB."""
 QUICK_S = 0.02
-"""Accesses start SPARE_MAX at a time; one that takes longer than this lets the next one start."""
+"""Calls start at most `SPARE_MAX` at a time. After this long, a call lets the next call start."""
 BUSY_MAX_S = 2.0
-"""The same while this process is short of CPU time: more threads would starve the event loop."""
+"""While this process is short of CPU time, a starting call delays the next for up to this long,
+instead of `QUICK_S`. More threads would starve the event loop."""
 T = TypeVar("T")
 _Jobs = queue.SimpleQueue[Callable[[], None] | None]
 
 
 @dataclass(slots=True, eq=False)
 class _Turn:
-    """One device: who is at it, who waits for it, whether the access is over its deadline."""
+    """One device's lock, its number of callers, and whether its current call is overdue."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     users: int = 0
@@ -45,12 +45,12 @@ class _Turn:
 
 
 class Workers:
-    """For one event loop. Keys are the paths of the devices."""
+    """A thread pool for one event loop. Calls with the same key, often a path, run in turn."""
 
     def __init__(self, threads_max: int = THREADS_MAX) -> None:
         self._turns: dict[str, _Turn] = {}
         self._threads = 0
-        self._started_s = 0.0  # of the newest access
+        self._started_s = 0.0  # when the newest call started
         self._threads_max = threads_max
         self._spare = 0
         self._starting = asyncio.Semaphore(SPARE_MAX)
@@ -61,15 +61,15 @@ class Workers:
 
     @property
     def outstanding(self) -> int:
-        """Accesses that have not returned, late ones included."""
+        """The number of calls that have not returned, including overdue calls."""
         return self._threads
 
     async def idle(self) -> None:
-        """Until every access has returned, however late."""
+        """Wait until every call has returned, including overdue calls."""
         await self._idle.wait()
 
     def is_late(self, key: str) -> bool:
-        """Whether an access to this device is over its deadline and has not returned."""
+        """Return whether a call under `key` has passed its deadline and is still running."""
         turn = self._turns.get(key)
         return turn is not None and turn.late
 
@@ -80,8 +80,8 @@ class Workers:
         call: Callable[[], T],
         goes_on: Callable[[], bool] = lambda: False,
     ) -> T:
-        """What `call` returns or raises, from a thread; AccessLateError at the deadline, unless
-        there is a reason to wait as long again: then `goes_on` says so, each time."""
+        """Run `call` in a thread and return its result. At the deadline, raise AccessLateError,
+        unless `goes_on` returns True, which extends the wait by another `deadline_ms`."""
         turn = self._turns.setdefault(key, _Turn())
         if turn.late:
             raise AccessLateError(
@@ -104,7 +104,7 @@ class Workers:
         try:
             async with self._starting:
                 await self._until_room(key, deadline_ms)
-                end_s += loop.time() - queued_s  # our own queue is not the device's fault
+                end_s += loop.time() - queued_s  # Time in this pool's queue does not count.
                 future = self._start(key, turn, call)
                 await _until_slow(future, min(loop.time() + BUSY_MAX_S, end_s))
         finally:
@@ -120,7 +120,7 @@ class Workers:
         return future.result()
 
     async def _until_room(self, key: str, deadline_ms: int) -> None:
-        """Busy threads are waited for: an error here would fail a healthy member."""
+        """Wait for a free thread. Raising at once could get a healthy member failed."""
         while self._threads >= self._threads_max:
             if (time.monotonic() - self._started_s) * 1000 >= deadline_ms:
                 raise AccessLateError(f"{key}: {self._threads} device I/O requests are hung")
@@ -147,16 +147,16 @@ class Workers:
                 future.set_result(result)  # type: ignore[arg-type]
             else:
                 future.set_exception(error)
-                future.exception()  # seen, even if nobody waits for it any more
+                future.exception()  # Mark the exception as retrieved, as the caller may be gone.
 
         def work() -> None:
             result: T | None = None
             error: BaseException | None = None
             try:
                 result = call()
-            except BaseException as raised:  # noqa: BLE001 - handed to whoever waits
+            except BaseException as raised:  # noqa: BLE001 - The caller gets the exception.
                 error = raised
-            with contextlib.suppress(RuntimeError):  # the loop is closed: nobody waits
+            with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller is waiting.
                 loop.call_soon_threadsafe(returned, result, error)
 
         self._threads += 1
@@ -166,7 +166,7 @@ class Workers:
         return future
 
     def _give_thread(self, work: Callable[[], None]) -> None:
-        """A spare one takes it from the queue; each spare one is there, or about to be."""
+        """Queue `work`, and start a thread for it unless an idle thread is available."""
         self._jobs.put(work)
         if self._spare:
             self._spare -= 1
@@ -181,7 +181,7 @@ class Workers:
 
 
 async def _until_slow(access: "asyncio.Future[T]", end_s: float) -> None:
-    """Return when it is done, or when it waits for its device rather than for this process."""
+    """Wait until `access` is done, or is waiting for its device rather than for the CPU."""
     clock_s = asyncio.get_running_loop().time
     while not access.done() and (began_s := clock_s()) < end_s:
         cpu_s = time.process_time()
@@ -191,7 +191,7 @@ async def _until_slow(access: "asyncio.Future[T]", end_s: float) -> None:
 
 
 async def _acquired(lock: asyncio.Lock, end_s: float) -> bool:
-    """Whether that came by then."""
+    """Try to acquire `lock` before the loop time `end_s`, and return whether that succeeded."""
     try:
         async with asyncio.timeout_at(end_s):
             return await lock.acquire()
@@ -202,7 +202,7 @@ async def _acquired(lock: asyncio.Lock, end_s: float) -> bool:
 def _serve(jobs: _Jobs) -> None:
     while (work := jobs.get()) is not None:
         work()
-        del work  # or it would keep its results, and whoever wanted them, until the next
+        del work  # An idle thread must not keep the last call's result and caller alive.
 
 
 def _dismiss(jobs: _Jobs) -> None:
@@ -216,8 +216,8 @@ def _late(key: str, deadline_ms: int) -> AccessLateError:
 
 @contextlib.contextmanager
 def told_of_threads(broken: Callable[[BaseException], None]) -> Iterator[None]:
-    """Have the event loop told of each thread that a bug has ended: what it did, nobody would do
-    from then on, and nobody would know."""
+    """Call `broken` on the event loop when an uncaught exception ends a thread. Otherwise the
+    thread's work would stop unnoticed."""
     loop, before = asyncio.get_running_loop(), threading.excepthook
 
     def tell(ended: threading.ExceptHookArgs) -> None:

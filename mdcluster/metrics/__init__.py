@@ -1,1 +1,1 @@
-"""Prometheus metrics; imported only if `[metrics] listen` is set."""
+"""Prometheus metrics. The daemon imports this package only if `[metrics] listen` is set."""

@@ -59,7 +59,7 @@ class Recorder:
                 self._commit.observe(self._clock_s() - since_s)
 
     def suspended_ages_s(self, ranges: Iterable[HoldReport]) -> dict[str, float]:
-        """By array UUID: how long its suspended range has not moved."""
+        """Return, by array UUID, the time since each suspended range last moved."""
         since = {r.array: self._suspended_since_s(r) for r in ranges if r.lo_sectors < r.hi_sectors}
         self._suspended = {array: self._suspended[array] for array in since}
         return {array: self._clock_s() - since_s for array, since_s in since.items()}

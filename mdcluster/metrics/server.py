@@ -1,4 +1,4 @@
-"""Serves GET /metrics on the event loop, with bounded cost.
+"""An HTTP server for GET /metrics that runs on the event loop, with bounded cost.
 
 The client library's own server starts a thread for each connection and never times one out. In
 this daemon those threads would run at real-time priority and compete with the heartbeats.
@@ -52,7 +52,7 @@ class MetricsServer:
                 self._drop(task)
 
     async def _listen(self) -> asyncio.Server:
-        """A busy port must not keep the daemon from its arrays."""
+        """Retry until the port can be bound. A busy port must not stop the daemon."""
         reported = False
         while True:
             try:
@@ -67,7 +67,7 @@ class MetricsServer:
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(self._clients) >= CONNECTIONS_MAX:
-            self._drop(next(iter(self._clients)))  # the oldest, so idle clients lock nobody out
+            self._drop(next(iter(self._clients)))  # Drop the oldest client, which may be idle.
         task = asyncio.create_task(self._serve(reader, writer))
         self._clients[task] = writer.transport
         task.add_done_callback(self._drop)
@@ -89,7 +89,7 @@ class MetricsServer:
                     f"HTTP/1.1 {status}\r\nContent-Length: {len(body)}\r\nConnection: close\r\n"
                     "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n\r\n"
                 )
-                writer.transport.set_write_buffer_limits(0)  # so that drain waits for all of it
+                writer.transport.set_write_buffer_limits(0)  # Make `drain` wait for the last byte.
                 writer.write(head.encode() + body)
                 await writer.drain()
 
@@ -98,7 +98,7 @@ class MetricsServer:
             if time.monotonic() - self._rendered_s >= CACHE_S:
                 parts = []
                 for family in self._collect():
-                    await asyncio.sleep(0)  # let heartbeats through
+                    await asyncio.sleep(0)  # Let the event loop handle heartbeats.
                     parts.append(generate_latest(_OneFamily(family)))
                 self._page, self._rendered_s = b"".join(parts), time.monotonic()
             return self._page

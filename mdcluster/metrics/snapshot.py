@@ -1,4 +1,4 @@
-"""Metrics that are read from the node's status at the time of a scrape. Pure."""
+"""Metrics that are computed from the node's status at each scrape."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
@@ -92,7 +92,7 @@ def _cluster(status: ClusterStatus) -> Samples:
     for cause, since_ms in oldest.items():
         yield "waiting_seconds", {"cause": cause}, since_ms / 1000
     refused = {count.reason: count.total for count in status.refused}
-    for reason in Reason:  # zeros too, or increase() would miss the first refusal
+    for reason in Reason:  # Export zeros too, or Prometheus's increase() misses the first refusal.
         yield "refusals_total", {"reason": reason.value}, refused.get(reason, 0)
 
 
