@@ -1,13 +1,13 @@
-"""Everything the core may ask its shell to do.
+"""Effects: the actions that the core asks the runtime to perform.
 
-The contract: effects are carried out in order, in one lane. What stands behind a Persist
-waits until that is durable (persist before send). Exempt, at once, are urgent sends
-(heartbeats, vote requests: they promise nothing durable), SetTimer, OpenGate, ShutGate,
-AllowFeeding and AllowReads.
-Effects that take time (driver, fencing) are started in order and complete by an event of
-their own. Those of one array run one after the other, but for two that only start in that
-order: a HoldRange drains writes that may need the next Apply, a LimitSync copies for long.
-A Send to the node itself comes back as Received after the lane has come to it.
+* Effects run in order, from one queue. An effect behind a `PersistPromise` or `PersistEntry` waits
+  until that record is durable, so a node never sends state that it could forget.
+* `SetTimer`, `OpenGate`, `ShutGate`, `AllowFeeding`, `AllowReads` and urgent sends bypass the
+  queue. Urgent messages, such as heartbeats and vote requests, promise nothing durable.
+* Slow effects (driver calls, fencing) start in order, and each ends with an event. Those of one
+  array run one at a time, except that later effects do not wait for `HoldRange` or `LimitSync`.
+  The first drains writes that may need the next `Apply`, and the second copies for a long time.
+* A `Send` to the node itself returns as `Received` when it reaches the head of the queue.
 """
 
 from dataclasses import dataclass
@@ -33,9 +33,9 @@ from mdcluster.core.quorum.records import Snapshot, WitnessRecord
 
 NEVER = -1
 ALWAYS = 1 << 62
-"""As times of a clock in milliseconds."""
+"""`NEVER` and `ALWAYS` are clock times in milliseconds, before and after any real time."""
 
-# --- messages, memory, time --------------------------------------------------------------
+# --- messages, persistence and timers ----------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,8 +58,11 @@ class PersistEntry:
 
 @dataclass(frozen=True, slots=True)
 class AccessWitness:
-    """Durably write this node's record and snapshot, if given; then read all records and, with
-    `fetch`, the snapshot of the highest term. Waits for no Persist. Ends in WitnessAccessed."""
+    """Write `record` and `snapshot` to the witness, if given, and then read all nodes' records.
+
+    `fetch` also reads the snapshot of the highest term. This effect does not wait for the journal,
+    and ends with `WitnessAccessed`.
+    """
 
     witness: NodeId
     record: WitnessRecord | None
@@ -69,17 +72,17 @@ class AccessWitness:
 
 @dataclass(frozen=True, slots=True)
 class SetTimer:
-    """Wake the core by Tick at this time (replaces the earlier one)."""
+    """Deliver a `Tick` at this time. This replaces the previous timer."""
 
     at_ms: int
 
 
-# --- the gate, the watchdog ----------------------------------------------------------------
+# --- the write gate, the watchdog and read leases ------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class OpenGate:
-    """Open, or keep open, for this term until this time of this node's clock."""
+    """Keep the write gate open for `term` until `until_ms` on this node's clock."""
 
     term: int
     until_ms: int
@@ -92,44 +95,43 @@ class ShutGate:
 
 @dataclass(frozen=True, slots=True)
 class ExtendWatchdog:
-    """The watchdog may get this timeout, if it may be fed now."""
+    """Set the watchdog's timeout to `timeout_ms`, provided that feeding is currently allowed."""
 
     timeout_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class AllowFeeding:
-    """The watchdog of this host may be fed until this time of its clock (ALWAYS: for good)."""
+    """Allow feeding this host's watchdog until `until_ms`. `ALWAYS` means without a limit."""
 
     until_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class AllowReads:
-    """A spectator may serve reads from this array until this time of its clock; 0: block them.
+    """Let a spectator serve reads from the array until `until_ms`. 0 blocks reads.
 
-    It takes effect before any later Apply, also of an array that does not run yet.
+    This takes effect before any later `Apply`, even if the array is not running yet.
     """
 
     array: ArrayId
     until_ms: int
 
 
-# --- members, through the gate (writer only) ----------------------------------------------
+# --- the writer's metadata writes, which pass the write gate ------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class WriteSuperblocks:
-    """Ring record first, then the superblocks of all writable members -> SuperblocksWritten.
+    """Write the ring record, then the superblock, to every non-faulty member.
 
-    A member in sync, or recovered in part, whose newest record is older than `projected` is an
-    old copy: it is not written, or it would pass for the real one from then on, but reported as
-    failed. `rules/old_copies.py` has the exception for a forced start.
-    A released array's superblocks are plain ones, without the guard bit; its area goes. One
-    that is plain already is left alone and counts as written: it is not ours any more.
+    An in-sync or partly recovered member whose newest record is older than `projected` is an old
+    copy. It is reported as failed, since writing it would make it look current
+    (`rules/old_copies.py` has the exception for a forced start). A released array gets plain
+    superblocks and loses its cluster area. A member that is already plain counts as written.
 
-    late_writes: a former writer may still write. A disk that it has claimed is then not written,
-    and fails with Code.BUSY. A member that someone else has overwritten fails with Code.INVALID.
+    `late_writes` means that a former writer may still write. A disk that it has claimed then fails
+    with `Code.BUSY`. A member that someone else has overwritten fails with `Code.INVALID`.
     """
 
     entry: Entry
@@ -139,9 +141,9 @@ class WriteSuperblocks:
 
 @dataclass(frozen=True, slots=True)
 class WriteNonces:
-    """Check that the devices are free and large enough, write nonces -> NoncesWritten.
+    """Check that the devices are free and large enough, and write a nonce to each.
 
-    adopt: they are to be, unchanged, the members of a plain array that this change describes.
+    With `adopt`, the devices must still be the members of the plain array that it describes.
     """
 
     op: int
@@ -153,16 +155,16 @@ class WriteNonces:
 
 @dataclass(frozen=True, slots=True)
 class DropNonces:
-    """Abandoned: put back what stood where the nonces were written."""
+    """Restore the data that the nonces of an abandoned round overwrote."""
 
     op: int
 
 
 @dataclass(frozen=True, slots=True)
 class EraseSuperblock:
-    """Take what md and a cluster left off a device, unless somebody takes it now -> Erased.
+    """Erase md's and mdcluster's metadata from an unclaimed device. This ends with `Erased`.
 
-    force: although it is another cluster's.
+    `force` also erases a device that belongs to another cluster.
     """
 
     op: int
@@ -177,9 +179,9 @@ class EraseSuperblock:
 
 @dataclass(frozen=True, slots=True)
 class PrepareDevices:
-    """Open and prove devices, or make ready to stop, or to be read-only -> Prepared.
+    """Open and verify devices, or prepare to stop or go read-only. This ends with `Prepared`.
 
-    No claims and neither of these: whether the array can take another shape.
+    Without `claims` or flags, the driver only checks that the array can be reshaped.
     """
 
     op: int
@@ -189,7 +191,7 @@ class PrepareDevices:
     readonly: bool = False
     named: bool = False
     check_unused: bool = False  # only report whether the array is in use
-    size_sectors: int = 0  # of that shape: each member must have room for it on this node
+    size_sectors: int = 0  # for a reshape, the size that every member must have on this node
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,10 +201,10 @@ class ForgetPrepared:
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Bring the local md to this state: start, stop, fail, add, remove ... -> Applied.
+    """Bring the local md array to the entry's state. This ends with `Applied`.
 
-    Runs the array if this life is among its running ones, stops it otherwise. Only stops
-    the use of a failed member; held writes stay held until Unblock and Activate.
+    The array runs if the state lists this incarnation, and stops otherwise. md stops using failed
+    members, but blocked writes stay blocked until `Unblock` and `Activate`.
     """
 
     entry: Entry
@@ -210,10 +212,10 @@ class Apply:
 
 @dataclass(frozen=True, slots=True)
 class LeaveArray:
-    """Stop the array here -> ArrayLeft.
+    """Stop the array on this node. This ends with `ArrayLeft`.
 
-    With force open or not, held writes fail with an I/O error; without it -> ArrayKept, and
-    nothing is changed, while it is in use.
+    `force` stops it even if it is open, and blocked writes fail with an I/O error. Without `force`,
+    an array in use keeps running unchanged, and the result is `ArrayKept`.
     """
 
     array: ArrayId
@@ -222,7 +224,7 @@ class LeaveArray:
 
 @dataclass(frozen=True, slots=True)
 class Unblock:
-    """-blocked on these committed-faulty members."""
+    """Clear md's `blocked` flag on these members, whose failure is committed."""
 
     array: ArrayId
     devices: tuple[DeviceId, ...]
@@ -230,21 +232,21 @@ class Unblock:
 
 @dataclass(frozen=True, slots=True)
 class SampleStates:
-    """Read all member states again -> Sampled."""
+    """Read the states of all members from md. This ends with `Sampled`."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class Activate:
-    """`active`: one bit that releases every held write of the array."""
+    """Set md's array state to `active`, which unblocks all waiting writes at once."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class HoldRange:
-    """Hold writes in exactly [lo, hi) (nothing if lo == hi), drain -> Held."""
+    """Suspend writes in exactly this range, which may be empty, drain it, and report `Held`."""
 
     array: ArrayId
     lo_sectors: int
@@ -253,11 +255,11 @@ class HoldRange:
 
 @dataclass(frozen=True, slots=True)
 class Hasten:
-    """While a state is applied: its failed members are not waited for any more.
+    """Stop waiting for these failed members in the `Apply` that is in progress.
 
-    A device that hangs may keep what is in flight to it for minutes. All other nodes are ending
-    their use of it, too. free: they have ended it, and writes that these members refused, for which
-    a move of a hold or the end of a sync may wait, go on.
+    A hung disk can delay requests for minutes, and all other nodes are dropping it too. `free`
+    means that they have finished. Writes that only these members refused may then complete, which
+    md may need before it can move a suspended range or stop a sync.
     """
 
     array: ArrayId
@@ -267,16 +269,16 @@ class Hasten:
 
 @dataclass(frozen=True, slots=True)
 class HoldAll:
-    """This node lost touch (or found it again): hold all writes of all arrays, or not."""
+    """Suspend all writes of all arrays when the node loses its I/O lease, or resume them."""
 
     on: bool
 
 
 @dataclass(frozen=True, slots=True)
 class PinReads:
-    """Serve reads from the first in-sync member only (resync_start = 0), or balance.
+    """Read only from the first in-sync member (md's `resync_start` = 0), or balance reads again.
 
-    avoid: members that balanced reads use only if no other has the data.
+    Balanced reads use the members in `avoid` only if no other member has the data.
     """
 
     array: ArrayId
@@ -293,7 +295,7 @@ class ProbeMember:
 
 @dataclass(frozen=True, slots=True)
 class SetBits:
-    """Set the bits of [lo, hi) in the own slot, durable -> BitsSet."""
+    """Durably set the bits of this range in this node's bitmap slot. This ends with `BitsSet`."""
 
     array: ArrayId
     serial: int
@@ -303,7 +305,7 @@ class SetBits:
 
 @dataclass(frozen=True, slots=True)
 class MergeBits:
-    """Read these slots as the union over in-sync members, set them in the own slot -> BitsSet."""
+    """Copy the bits of these slots, from all in-sync members, into this node's bitmap slot."""
 
     array: ArrayId
     serial: int
@@ -312,7 +314,7 @@ class MergeBits:
 
 @dataclass(frozen=True, slots=True)
 class ZeroSlot:
-    """-> SlotZeroed."""
+    """Clear the bitmap slot of a dead incarnation. This ends with `SlotZeroed`."""
 
     array: ArrayId
     life: Life
@@ -321,7 +323,7 @@ class ZeroSlot:
 
 @dataclass(frozen=True, slots=True)
 class StartSync:
-    """Begin to copy at `position`; stands still until LimitSync allows more."""
+    """Start a sync at `position_sectors`. Nothing is copied until `LimitSync` allows it."""
 
     array: ArrayId
     serial: int
@@ -331,10 +333,10 @@ class StartSync:
 
 @dataclass(frozen=True, slots=True)
 class LimitSync:
-    """Copy up to here (sync_max) -> SyncReached when copied and flushed.
+    """Copy up to `hi_sectors` (md's `sync_max`), flush, and report `SyncReached`.
 
-    lead: unless 0, copying may go on up to there, also after the answer. The next LimitSync ends
-    there, or a StopSync follows.
+    If `lead_sectors` is not 0, md may keep copying up to that position, even after the report.
+    The next `LimitSync` must then end at that position, unless a `StopSync` follows.
     """
 
     array: ArrayId
@@ -345,42 +347,37 @@ class LimitSync:
 
 @dataclass(frozen=True, slots=True)
 class StopSync:
-    """frozen -> SyncStopped, after the last write of the copying has returned."""
+    """Freeze the sync, and report `SyncStopped` once its last write has returned."""
 
     array: ArrayId
     serial: int
 
 
-# --- the rest ----------------------------------------------------------------------------
+# --- fencing, clients and shutdown -------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Fence:
-    """-> Fenced or FenceWaits, with the same heard_ms.
+    """Ask the fence providers to fence an incarnation. This ends with `Fenced` or `FenceWaits`.
 
-    name: the node's line of clusterips. heard_ms: since when, on this node's clock, it has had
-    no request of that life that it could grant. succeeded_ms: when it first saw the node live
-    another life, or NEVER. closed: its daemon has ended, while its host went on.
-    delay_ms: the rest of the fence delay; until it is 0, providers may only observe the host.
-    deferred: it is fenced already, except from members that were unreachable then.
-    restart_ms: the window of the restart that it has announced, or 0.
+    Times are on this node's clock. The resulting event repeats `heard_ms`.
     """
 
     life: Life
-    name: str
-    heard_ms: int
-    succeeded_ms: int
-    closed: bool = False
-    delay_ms: int = 0
-    deferred: bool = False
-    restart_ms: int = 0
+    name: str  # the node's name in clusterips
+    heard_ms: int  # no I/O lease request that could be granted has arrived since this time
+    succeeded_ms: int  # when a later incarnation of the node was first seen, or `NEVER`
+    closed: bool = False  # the node's daemon has exited, but its host kept running
+    delay_ms: int = 0  # the remaining fence delay, during which providers may only observe
+    deferred: bool = False  # the node is already fenced, except from members that were unreachable
+    restart_ms: int = 0  # the window of the node's announced restart, or 0
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """To the local client: 'done', 'refused' or 'waiting' (more will follow), and why.
+    """Tell a local client that its proposal is 'done', 'refused' or still 'waiting', and why.
 
-    plan: what came of a dry run.
+    Another answer follows 'waiting'. `plan` is the result of a dry run.
     """
 
     proposal: str
@@ -391,10 +388,10 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Stopped:
-    """All that ShutdownAsked asked for is done: the process may end.
+    """Report that the shutdown is complete, so the process may exit.
 
-    running: arrays in use, which md runs on without this process; nothing is copied in them.
-    left: to be stored in the journal, and then on the members, once no write is under way.
+    The arrays in `running` are in use, so md keeps running them, without a sync. The runtime stores
+    the records in `left` in the journal and then on the members, once no write is in flight.
     """
 
     running: tuple[ArrayId, ...] = ()
@@ -403,18 +400,16 @@ class Stopped:
 
 @dataclass(frozen=True, slots=True)
 class ReadLeaveRecords:
-    """Look on the members of the arrays that list this life. Answer: LeaveRecordsRead."""
+    """Read leave records from the members of the arrays that list `life`."""
 
     life: Life
 
 
 @dataclass(frozen=True, slots=True)
 class Notify:
-    """An observation for logs, metrics, the event stream; nothing depends on it.
+    """An observation for logs, metrics and the event stream. No decision depends on it.
 
-    kind: writer_changed, node_up, node_suspect, node_down, node_fenced, array_started,
-    array_stopped, member_failed, member_added, sync_started, sync_moved, sync_finished,
-    committed, waiting, refused ...; facts: names and values, in order.
+    `kind` is a name such as 'writer_changed', and `facts` has ordered (name, value) pairs.
     """
 
     kind: str

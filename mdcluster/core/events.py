@@ -1,4 +1,4 @@
-"""Everything that can happen to a node. Time comes beside the event, never inside it."""
+"""Events: the inputs of the core. The current time is passed to `Node.step` separately."""
 
 from dataclasses import dataclass
 
@@ -23,26 +23,26 @@ from mdcluster.core.timing import Timing
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One line of clusterips, as far as the core cares."""
+    """A node's line in clusterips, reduced to the fields that the core needs."""
 
     name: str
     spectator: bool
     priority: int
     site: str = ""
-    preferred: bool = False  # its site is
+    preferred: bool = False  # the node is at the preferred site
 
 
-# --- the mesh ----------------------------------------------------------------------------
+# --- connections and messages ------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class PeerUp:
-    """start: which start of its daemon this is. The same life with another one was restarted."""
+    """A peer has connected. `start` counts its daemon's starts, which reveals a daemon restart."""
 
     life: Life
     name: str
     start: int = 0
-    level: int = LEVEL  # the highest feature level that it supports
+    level: int = LEVEL  # the highest feature level that the peer supports
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,23 +52,23 @@ class PeerDown:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A message of a peer; also the node's own, which comes back once what it says is durable."""
+    """A message has arrived. A node's message to itself arrives once earlier state is durable."""
 
     sender: Life
     message: Message
 
 
-# --- time, files, people -----------------------------------------------------------------
+# --- timers, configuration and clients ---------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """The time asked for by the latest SetTimer has come (early or late is fine)."""
+    """The timer of the latest `SetTimer` has fired. An early or late tick is harmless."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinesChanged:
-    """clusterips was read again."""
+    """The clusterips file was reloaded."""
 
     lines: tuple[Line, ...]
     digest: str
@@ -83,14 +83,14 @@ class KeysRevoked:
 
 @dataclass(frozen=True, slots=True)
 class TimingChanged:
-    """The timings in this node's settings file were read again."""
+    """The timings in this node's settings file were reloaded."""
 
     timing: Timing
 
 
 @dataclass(frozen=True, slots=True)
 class LimitsChanged:
-    """How fast arrays may be resynced by this node was read again."""
+    """This node's limits on sync speed and window size were updated."""
 
     limits: SyncLimits
 
@@ -104,7 +104,7 @@ class SitesFound:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A client of this node's control socket proposes a change (same id: a retry)."""
+    """A local client proposes a change. A repeated `proposal` ID is a retry."""
 
     proposal: str
     change: Change
@@ -113,7 +113,7 @@ class Asked:
 
 @dataclass(frozen=True, slots=True)
 class Wondered:
-    """A client asks what these changes of one entry would do; none of them is made."""
+    """A local client requests a dry run of these changes, which all concern the same entry."""
 
     proposal: str
     changes: tuple[Change, ...]
@@ -122,33 +122,33 @@ class Wondered:
 
 @dataclass(frozen=True, slots=True)
 class FenceAcked:
-    """An administrator vouches that this node is dead and nothing of it can still land."""
+    """An administrator confirms that the node is dead and none of its writes can still land."""
 
     node: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class ShutdownAsked:
-    """The daemon is to stop in order: hand over, stop arrays, say goodbye."""
+    """The daemon must shut down cleanly: transfer the writer role and stop its arrays."""
 
 
 @dataclass(frozen=True, slots=True)
 class RestartAsked:
-    """ShutdownAsked follows. Another daemon will be started, and may take so long."""
+    """The daemon will restart, which may take `window_ms`. A `ShutdownAsked` follows."""
 
     window_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class PersistFailed:
-    """The state directory refuses: nothing after it in the lane has been sent."""
+    """A write to the state directory has failed. The effects queued behind it have not run."""
 
     why: str
 
 
 @dataclass(frozen=True, slots=True)
 class PersistRecovered:
-    """What was held up by PersistFailed has been stored after all."""
+    """The write that caused `PersistFailed` has now succeeded."""
 
 
 # --- completions of effects --------------------------------------------------------------
@@ -156,7 +156,11 @@ class PersistRecovered:
 
 @dataclass(frozen=True, slots=True)
 class SuperblocksWritten:
-    """refused: why this node writes to none, whatever the member; a shut gate leaves all empty."""
+    """The result of `WriteSuperblocks`.
+
+    `refused` says why no member could be tried. If the write gate was closed, `written`, `failed`
+    and `refused` are all empty.
+    """
 
     array: ArrayId
     stamp: Stamp
@@ -167,7 +171,7 @@ class SuperblocksWritten:
 
 @dataclass(frozen=True, slots=True)
 class NoncesWritten:
-    """problem: why the devices cannot be taken ('' if all nonces were written)."""
+    """The result of `WriteNonces`. `problem` says why the devices cannot be used, or is ''."""
 
     op: int
     problem: str
@@ -190,25 +194,25 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """member_lost: the problem is that md has dropped a member here which the entry relies on."""
+    """The result of `Apply`. `member_lost` means that md has dropped a member the entry needs."""
 
     key: str
     stamp: Stamp
     problem: str
     member_lost: bool = False
-    block_bytes: int = 0  # the array's logical block size on this node; 0 if it does not run
+    block_bytes: int = 0  # the array's logical block size on this node; 0 if it is not running
 
 
 @dataclass(frozen=True, slots=True)
 class StoppedUncleanly:
-    """A prepared stop found that the members may differ. The array stays down until it is left."""
+    """A prepared stop found that the members may differ. The node must now leave the array."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class ArrayLeft:
-    """The array is stopped here. clean: every write was finished on every member."""
+    """The array has stopped on this node. `clean` means that every write reached every member."""
 
     array: ArrayId
     clean: bool
@@ -216,7 +220,7 @@ class ArrayLeft:
 
 @dataclass(frozen=True, slots=True)
 class ArrayKept:
-    """It was to be stopped without force, but is in use (why says by whom): it runs on."""
+    """A stop without force found the array in use, so it keeps running. `why` names the user."""
 
     array: ArrayId
     why: str
@@ -224,11 +228,11 @@ class ArrayKept:
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The range is held and in-flight writes have drained.
+    """The range is suspended, and the writes that were in flight have drained.
 
-    clean: no member is blocked or has unacknowledged errors, no raid thread at work, not
-    write-pending. Only then may the core confirm the hold. hung: md will not come back from it
-    (nor from much else) before this host is restarted: the node counts as dead from now on.
+    The core may confirm the range only if `clean` is set: no member is blocked or has
+    unacknowledged errors, md's raid thread is idle, and the array is not `write-pending`. `hung`
+    means that md will not recover before a reboot, so the node must be fenced.
     """
 
     array: ArrayId
@@ -237,12 +241,12 @@ class Held:
     clean: bool
     problem: str
     hung: bool = False
-    write_count: int | None = None  # see MdDriver.write_count
+    write_count: int | None = None  # application writes so far on this node; None if unknown
 
 
 @dataclass(frozen=True, slots=True)
 class Sampled:
-    """One sample of all member states: is anything still held by a failure?"""
+    """The result of `SampleStates`. `clean` means that no member failure is blocking writes."""
 
     array: ArrayId
     clean: bool
@@ -251,12 +255,11 @@ class Sampled:
 
 @dataclass(frozen=True, slots=True)
 class SyncReached:
-    """Copied and flushed on every target up to `position`; the copying thread sleeps there.
+    """The sync has copied and flushed everything below `position_sectors`.
 
-    planned/copied: sectors of this step, as counted. next_dirty: where the next sector to
-    copy lies (the end of the array if none): the clean range before it needs no window.
-    mismatched: what a check or a repair found different in this step; a check copies nothing,
-    its sectors count as copied once they were compared.
+    The planned, copied and mismatched counts cover only this step. A check counts compared sectors
+    as copied. `next_dirty_sectors` is the next position that needs copying, or the end of the
+    array. The clean range before that position needs no window.
     """
 
     array: ArrayId
@@ -267,17 +270,17 @@ class SyncReached:
     next_dirty_sectors: int
     problem: str
     mismatched_sectors: int = 0
-    write_count: int | None = None  # see MdDriver.write_count
-    unreadable: Ranges = ()  # see SyncStep
+    write_count: int | None = None  # application writes so far on this node; None if unknown
+    unreadable: Ranges = ()  # array sectors that no in-sync member could supply
 
 
 @dataclass(frozen=True, slots=True)
 class BadSectors:
-    """A member could not read these sectors of the array, or unreadable ones were rewritten."""
+    """A member could not read these array sectors, or unreadable sectors were rewritten."""
 
     array: ArrayId
     ranges: Ranges
-    device: DeviceId | None = None  # which md has failed for them
+    device: DeviceId | None = None  # the member that md has failed because of these sectors
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,7 +291,7 @@ class SyncStopped:
 
 @dataclass(frozen=True, slots=True)
 class BitsSet:
-    """Durable in the own slot: a range that was set, or the bits of other slots."""
+    """The result of `SetBits` or `MergeBits`. Without a `problem`, the bits are durable."""
 
     array: ArrayId
     serial: int
@@ -311,10 +314,7 @@ class Probed:
 
 @dataclass(frozen=True, slots=True)
 class MemberFailed:
-    """md reports a failed write (held until released) or a failed read of a member.
-
-    doubt: what is to be thought of its contents.
-    """
+    """md reports a failed read or write on a member. A failed write blocks until `Activate`."""
 
     array: ArrayId
     device: DeviceId
@@ -324,34 +324,34 @@ class MemberFailed:
 
 @dataclass(frozen=True, slots=True)
 class Fenced:
-    """Stopped for certain, and nothing that life sent can still land.
+    """The incarnation has certainly stopped, and none of its writes can still land.
 
-    heard_ms: that of the Fence; what is confirmed is void if the life was heard since.
+    `heard_ms` repeats the request's value. The result is void if the node was heard after that.
     """
 
     life: Life
     how: str
     heard_ms: int
-    deferred: bool = False  # as in the Fence
+    deferred: bool = False  # the request was to complete a deferred fence
 
 
 @dataclass(frozen=True, slots=True)
 class FenceWaits:
-    """No provider could fence it yet; the text says what each waits for."""
+    """No provider has fenced the incarnation yet. `why` says what each provider waits for."""
 
     life: Life
     why: str
     heard_ms: int
-    retry_ms: int = 0  # when a provider's wait ends; 0: unknown
+    retry_ms: int = 0  # the time until a provider's wait ends; 0 if unknown
     stopped: bool = False  # the host is off or reset, but its last writes may still land
     unreachable: tuple[DeviceId, ...] = ()  # members on which preemption met a path error
-    locked_out: tuple[DeviceId, ...] = ()  # members on which it is preempted
-    host_up: bool = False  # with `unreachable`: its kernel answers on the cluster network
+    locked_out: tuple[DeviceId, ...] = ()  # members on which the node's key is preempted
+    host_up: bool = False  # with `unreachable`, whether the host's kernel answers on the network
 
 
 @dataclass(frozen=True, slots=True)
 class FenceStarted:
-    """A provider acts on the host and cannot be called back. Fenced or FenceWaits follows."""
+    """A provider has begun an irrevocable action on the host. `Fenced` or `FenceWaits` follows."""
 
     life: Life
     what: str
@@ -375,7 +375,7 @@ class MembersOverwritten:
 
 @dataclass(frozen=True, slots=True)
 class Preempted:
-    """A reservation locks this host out of a member: its I/O errors say nothing of members."""
+    """A reservation locks this host out of a member, so its I/O errors prove no disk failure."""
 
     path: str
 
@@ -385,7 +385,7 @@ class Preempted:
 
 @dataclass(frozen=True, slots=True)
 class WitnessConfigured:
-    """The witness that this node's settings lead to. problem: why it cannot be identified."""
+    """The witness in this node's settings. `problem` says why it cannot be identified."""
 
     witness: Witness | None
     problem: str = ""
@@ -393,7 +393,7 @@ class WitnessConfigured:
 
 @dataclass(frozen=True, slots=True)
 class WitnessAccessed:
-    """With a problem, the write may or may not have been stored."""
+    """The result of `AccessWitness`. After a `problem`, the write may or may not be stored."""
 
     witness: NodeId
     problem: str
@@ -403,7 +403,7 @@ class WitnessAccessed:
 
 @dataclass(frozen=True, slots=True)
 class PeerWaived:
-    """--continue-without: the other of two voters is dead. term: when the members were checked."""
+    """An administrator declares the only other voter dead. The members were checked in `term`."""
 
     node: NodeId
     term: int

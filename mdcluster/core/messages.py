@@ -1,6 +1,6 @@
-"""What nodes say to each other. Each message is stamped with the sender's term.
+"""The messages between nodes.
 
-The list of classes at the end is the closed set the wire codec knows.
+Every message carries a term. The codec accepts only the classes in the `Message` union.
 """
 
 from dataclasses import dataclass
@@ -31,7 +31,7 @@ from mdcluster.core.model import (
 
 @dataclass(frozen=True, slots=True)
 class PreVote:
-    """Would you vote for me in `term`? Changes nothing at the receiver."""
+    """Ask whether the receiver would vote for the sender in `term`, without changing its state."""
 
     term: U32
     lines_digest: str
@@ -46,7 +46,7 @@ class PreVoteReply:
 
 @dataclass(frozen=True, slots=True)
 class RequestVote:
-    """transfer: the term of the writer that named the sender its successor, 0 otherwise."""
+    """A request for a vote. `transfer` is the term of the writer that named the sender, or 0."""
 
     term: U32
     lines_digest: str
@@ -55,19 +55,19 @@ class RequestVote:
 
 @dataclass(frozen=True, slots=True)
 class Vote:
-    """A durable promise to refuse terms below, with all that the voter has persisted."""
+    """The reply to `RequestVote`. A granted vote is persisted, and carries the voter's entries."""
 
     term: U32
     granted: bool
     why: Words
     vector: tuple[Entry, ...]
     projected: tuple[tuple[str, Stamp], ...]
-    total: int = added(0, since=4)  # if this is one part of a vote: the entries of all parts
+    total: int = added(0, since=4)  # the number of entries in all parts of a split vote, or 0
 
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """The writer's gate is shut for good in this term: stand for election now."""
+    """Tell the successor to campaign now. The writer's write gate stays closed in this term."""
 
     term: U32
     target: NodeId
@@ -78,9 +78,10 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Beat:
-    """Writer -> everybody. granted_ask renews the I/O lease the receiver asked for in that ask.
+    """The writer's heartbeat to every node.
 
-    behind: the receiver's daemon has yet to catch up, or a change under way may list it.
+    `granted_ask` is the number of the receiver's I/O lease request that is granted, or 0. `behind`
+    means that the receiver's daemon has not caught up yet, or that a pending change may list it.
     """
 
     term: U32
@@ -92,9 +93,10 @@ class Beat:
 
 @dataclass(frozen=True, slots=True)
 class BeatAck:
-    """ask: serial of the I/O lease request that this ack is; digest: of what is applied here.
+    """The reply to a heartbeat, which is also I/O lease request number `ask`.
 
-    trouble: why the sender stores nothing, so that all else it has to say waits.
+    `digest` is a hash of the commit versions that the sender has applied. `trouble` says why the
+    sender cannot write its state directory, which delays all its non-urgent messages.
     """
 
     term: U32
@@ -103,13 +105,15 @@ class BeatAck:
     digest: int
     file_digest: str
     trouble: Words = ""
-    writing: bool = added(False, since=6, optional=True)  # it has a gated write under way
+    writing: bool = added(False, since=6, optional=True)  # the sender has a gated write in flight
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessReport:
-    """Node -> writer. wanted: the witness of its settings. verified: the one on which it sees the
-    writer's heartbeats."""
+    """A node's view of the witness, sent to the writer.
+
+    Its settings name the witness `wanted`, and it sees the writer's heartbeats on `verified`.
+    """
 
     SINCE: ClassVar[int] = 3
     term: U32
@@ -119,7 +123,7 @@ class WitnessReport:
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """Writer -> a node whose state it does not know in this term: report."""
+    """The writer's request for a `Report`, sent to each node that has not reported in this term."""
 
     term: U32
 
@@ -135,11 +139,11 @@ class HoldReport:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a node runs, has applied, holds, and knows of a resync; its own copying has ended.
+    """A node's arrays, commit versions and suspended ranges, sent once its own copying has ended.
 
-    serial_holds: of the nodes that say so only one may move a hold at a time: in kernels before
-    6.7 a move drains writes with the array's reconfig_mutex held (mddev_suspend of
-    drivers/md/md.c), and an error at that very moment hangs md for ever.
+    Of the nodes that set `serial_holds`, only one at a time may move a suspended range. Kernels
+    before 6.7 drain writes with the array's `reconfig_mutex` held (`mddev_suspend` in
+    drivers/md/md.c), and an I/O error at that moment hangs md forever.
     """
 
     term: U32
@@ -147,7 +151,7 @@ class Report:
     running: tuple[ArrayId, ...]
     holds: tuple[HoldReport, ...]
     serial_holds: bool
-    registers: bool = added(False, optional=True)  # it has a reservation key on all its members
+    registers: bool = added(False, optional=True)  # the sender has a reservation key on its members
 
 
 # --- commits -----------------------------------------------------------------------------
@@ -163,19 +167,19 @@ class Propose:
 
 @dataclass(frozen=True, slots=True)
 class ProposeReply:
-    """state: 'done', 'refused' or 'waiting'; text says why, or what it waits for."""
+    """The status of a proposal: 'done', 'refused' or 'waiting'. `text` gives the reason."""
 
     term: U32
     proposal: str
     state: str
     text: Words
-    code: str = added("", optional=True)  # of a refusal: see reasons.py
+    code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Consult:
-    """A dry run: what would these changes of one entry do, made in this order? None is made."""
+    """A request for a dry run of these changes, in order. They all concern the same entry."""
 
     term: U32
     proposal: str
@@ -185,13 +189,13 @@ class Consult:
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """plan: None if they would be refused, as `refusal` says."""
+    """The result of a dry run. If the changes would be refused, `plan` is None."""
 
     term: U32
     proposal: str
     refusal: Words
     plan: Plan | None
-    code: str = added("", optional=True)  # of a refusal: see reasons.py
+    code: str = added("", optional=True)  # the reason code of a refusal (`reasons.py`)
     cures: WireCures = added((), since=6, optional=True)
 
 
@@ -203,7 +207,7 @@ class Replicate:
 
 @dataclass(frozen=True, slots=True)
 class ReplicateAck:
-    """The entry is on stable storage here."""
+    """Confirmation that the sender has the entry on stable storage."""
 
     term: U32
     key: str
@@ -212,53 +216,54 @@ class ReplicateAck:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Open the devices and read back the nonces, or (stopping) make ready to stop."""
+    """Ask a node to open and verify the devices in `claims`, or to prepare another change."""
 
     term: U32
     op: int
     array: ArrayId
     claims: tuple[Claim, ...]
-    stopping: bool = False  # instead: make ready to stop; refuse while in use
-    readonly: bool = False  # instead: admit no more writes; refuse while in use
-    named: bool = False  # the paths were named on this node: each must lead to its device
-    check_unused: bool = added(False)  # instead: change nothing; refuse while in use
-    size_sectors: int = added(0, since=5)  # without claims: refuse unless all members have that
+    stopping: bool = False  # stop the array, or refuse if it is in use
+    readonly: bool = False  # admit no more writes, or refuse if the array is in use
+    named: bool = False  # the user gave the paths on the receiver, so each must lead to its device
+    check_unused: bool = added(False)  # change nothing, but refuse if the array is in use
+    size_sectors: int = added(0, since=5)  # for a reshape, the size that every member must have
 
 
 @dataclass(frozen=True, slots=True)
 class PrepareReply:
-    """found: per device the stamp that it shows (ZERO for one that was no member)."""
+    """The reply to `Prepare`. `found` has each device's commit version, or `ZERO` if it is new."""
 
     term: U32
     op: int
     problem: Words
     found: tuple[tuple[DeviceId, Stamp], ...]
     missing: tuple[tuple[DeviceId, Words], ...]
-    pause_ms: int = added(0, since=4, optional=True)  # of writes on the sender, after a split
+    pause_ms: int = added(0, since=4, optional=True)  # how long a split paused the sender's writes
 
 
 @dataclass(frozen=True, slots=True)
 class Abandon:
-    """The prepared operation will not be committed: close, forget."""
+    """Tell a node to undo a `Prepare`, because the change will not be committed."""
 
     term: U32
     op: int
 
 
 class Others(StrEnum):
-    """What a node may count on that applies an entry: see effects.py, Hasten."""
+    """How far the other nodes are in applying an entry. This decides on the `Hasten` effect."""
 
     BEHIND = ""
     AT_IT = "at it"
-    """Their md is brought to the same state, however long it takes."""
+    """All other nodes are applying the same state, however long that takes."""
     DONE = "done"
 
 
 @dataclass(frozen=True, slots=True)
 class ApplyEntry:
-    """The entry is committed. projected: every writable member's superblock is at least there.
+    """Tell a node to apply a committed entry.
 
-    others: how far all others that are listed are, with it and all before it.
+    The superblock of every non-faulty member has at least version `projected`. `others` is the
+    progress of the array's other nodes with this commit and all earlier commits.
     """
 
     term: U32
@@ -269,21 +274,21 @@ class ApplyEntry:
 
 @dataclass(frozen=True, slots=True)
 class ApplyAck:
-    """problem: '' if applied; else what stands against it (the node holds its I/O)."""
+    """The reply to `ApplyEntry`. `problem` says why the sender cannot apply the entry, or is ''."""
 
     term: U32
     key: str
     stamp: Stamp
     problem: Words
-    under_way: Stamp = ZERO  # being applied; a device may keep md waiting for long
+    under_way: Stamp = ZERO  # the version still being applied, which a slow disk can delay for long
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """All listed nodes have applied `stamp` or are fenced: held writes may go on.
+    """Unblock writes, because every node that runs the array has applied `stamp` or is fenced.
 
-    early: a node that has done neither can complete no write. Only writes that a member's failure
-    has blocked go on; suspended ranges stay, since that node's copying may still land.
+    With `early`, some node has done neither but can no longer complete a write. Writes that a
+    member failure blocked continue, but ranges stay suspended, as that node's copying may yet land.
     """
 
     term: U32
@@ -297,7 +302,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Can you still write and read this member? (A write of the node's own block.)"""
+    """Ask a node to test a member by writing and reading the node's own block on it."""
 
     term: U32
     op: int
@@ -314,9 +319,9 @@ class ProbeReply:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """Hold writes in [lo, hi), and only there; the pass is complete and flushed below `complete`.
+    """Suspend writes in exactly [`lo_sectors`, `hi_sectors`). An empty range suspends nothing.
 
-    lo == hi: hold nothing.
+    The sync is complete and flushed below `complete_sectors`.
     """
 
     term: U32
@@ -329,7 +334,7 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class HoldAck:
-    """problem: '' once confirmed; 'failure pending' if a failed write is held here."""
+    """The reply to `Hold`. `problem` is '' on success, or 'failure pending' if a write failed."""
 
     term: U32
     array: ArrayId
@@ -337,17 +342,17 @@ class HoldAck:
     lo_sectors: int
     hi_sectors: int
     problem: Words
-    idle: bool = added(False, since=4, optional=True)  # no recent writes: windows may be large
+    idle: bool = added(False, since=4, optional=True)  # the sender has not written recently
 
 
-# --- people -----------------------------------------------------------------------------
+# --- administration ---------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Vouch:
-    """Relayed to the writer: an administrator vouches that `life` is dead (--fence-ack).
+    """An administrator's confirmation that `life` is dead (--fence-ack), relayed to the writer.
 
-    A life, not a node: a word that comes late must not end the next life of the node.
+    It names an incarnation, so that a late message cannot end the node's next incarnation.
     """
 
     term: U32
@@ -356,7 +361,7 @@ class Vouch:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """To every peer: the sender's program version, and the timings in its settings file."""
+    """The sender's program version and configured timings, sent to every peer."""
 
     SINCE: ClassVar[int] = 3
     term: U32

@@ -1,8 +1,7 @@
-"""The nouns of the cluster: identities, stamps, arrays, members, the cluster entry.
+"""The cluster's data model: identities, arrays, the cluster entry and the changes to them.
 
-Everything here is an immutable value. The same values travel in messages, stand in the
-state directory and in the rings on the members, so their field order is part of the
-protocol (see docs/internals/PROTOCOL.md). All positions and sizes are in sectors of 512 bytes.
+All types are immutable. Messages, the journal and the members' rings store fields by position, so
+field order is part of the protocol (docs/internals/PROTOCOL.md). A sector has 512 bytes.
 """
 
 from dataclasses import dataclass, replace
@@ -16,37 +15,37 @@ NodeId = NewType("NodeId", str)
 DeviceId = NewType("DeviceId", str)
 ArrayId = NewType("ArrayId", str)
 U32 = Annotated[int, "u32"]
-"""What half of md's event count takes: a term, or a number within one."""
+"""A term or a sequence number. Each fills half of md's 64-bit event count."""
 Words = Annotated[str, "cut"]
-"""For people: what is too long for a message, its end, is cut off on its way."""
+"""Human-readable text, which the codec truncates if it is too long for a message."""
 TimingValues = tuple[tuple[str, int], ...]
-"""Timings by name, so that a later release can add one."""
+"""Timings as (name, value) pairs, so that a later release can add a timing."""
 
 CLUSTER_KEY = "cluster"
-"""Key of the one entry that is not an array: the voters and who is bound to which line."""
+"""The key of the cluster entry. Every other entry is keyed by its array's UUID."""
 
 NODES_MAX = 32
 ARRAYS_MAX = 512
 SMALL_ARRAYS_MAX = 64
-"""The entries of so many arrays always fit in one message, and on a witness."""
+"""The largest number of arrays whose entries always fit in one message, and on a witness."""
 MEMBERS_MAX = 32
 GONE_MAX = 128
-"""How many released arrays the cluster entry remembers (docs/adr/0007)."""
+"""How many released arrays the cluster entry keeps a tombstone for (docs/adr/0007)."""
 
 RECENT_MAX = 64
-"""How many finished proposals an entry remembers, to answer retries exactly once."""
+"""How many proposal IDs an entry keeps, so that a retried proposal is not executed twice."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Stamp:
-    """Place of a commit in the history of its entry; ordered by term, then seq."""
+    """A commit's position in the history of its entry, ordered by `term` and then `seq`."""
 
     term: U32
     seq: U32
 
     @property
     def events(self) -> int:
-        """The md event count that stands for this stamp: term << 32 | seq."""
+        """This commit version as the event count of an md superblock."""
         return self.term << 32 | self.seq
 
     @classmethod
@@ -54,7 +53,7 @@ class Stamp:
         return cls(events >> 32, events & 0xFFFFFFFF)
 
     def next(self, term: int) -> "Stamp":
-        """The stamp that follows in `term`: seq in steps of 2 (mdadm treats one apart as equal)."""
+        """Return the next version. `seq` rises by 2, as mdadm treats counts 1 apart as equal."""
         return Stamp(term, self.seq + 2 if term == self.term else 2)
 
 
@@ -63,7 +62,7 @@ ZERO = Stamp(0, 0)
 
 @dataclass(frozen=True, slots=True, order=True)
 class Life:
-    """One node in one boot. What was promised to a life ends with it."""
+    """One boot of a node, or one daemon process with the embedded driver."""
 
     node: NodeId
     boot_id: str
@@ -74,13 +73,13 @@ class Life:
 
 class MemberState(StrEnum):
     IN_SYNC = "in_sync"
-    RECOVERING = "recovering"  # written everywhere, read nowhere, until it is in_sync
+    RECOVERING = "recovering"  # all nodes write to the member, but none reads from it
     SPARE = "spare"
     FAULTY = "faulty"
 
     @property
     def words(self) -> str:
-        """For people."""
+        """The state as human-readable text."""
         return self.value.replace("_", " ")
 
 
@@ -89,57 +88,57 @@ class Member:
     """One device of an array, named by its device UUID."""
 
     device: DeviceId
-    number: int  # dev_number of the superblock, unique in the array, never used twice
-    role: int  # slot 0..raid_disks-1; -1 for a spare or a faulty member
+    number: int  # the superblock's `dev_number`; unique in the array and never reused
+    role: int  # 0 to `raid_disks` - 1; -1 for a spare or a faulty member
     state: MemberState
     data_offset_sectors: int
     data_size_sectors: int
-    recovery_sectors: int = 0  # RECOVERING only: valid below this
-    by_bitmap: bool = False  # RECOVERING: a re-add, only the dirty chunks are copied; FAULTY:
-    # the bitmaps still tell all that it has missed, so it may be re-added
-    replacement: bool = False  # RECOVERING: another one is in sync in its role until it is, too
-    left_at: Stamp = ZERO  # when it failed last it showed a commit at least this new
-    io_error: bool = added(False, since=4)  # FAULTY by an error, not by a command
-    full_recovery: bool = added(False, since=5)  # by_bitmap, but bits may be lost: all is copied
-    resume_sectors: int = added(0, since=5)  # full_recovery: below this, the bitmaps suffice
-    unverified: bool = added(False, since=5)  # by_bitmap, but it may differ in unfinished writes
-    last_role: int = added(-1, since=5)  # FAULTY and by_bitmap, in a raid10: the role that it had
-    site_loss: bool = added(False, since=5)  # it failed together with a node, or a site link
+    recovery_sectors: int = 0  # a recovering member's data is valid below this position
+    # The bitmaps cover all writes that the member has missed, so a re-add copies only dirty chunks.
+    by_bitmap: bool = False
+    replacement: bool = False  # the member recovers in a role whose old member is still in sync
+    left_at: Stamp = ZERO  # the disk had at least this commit version when the member last failed
+    io_error: bool = added(False, since=4)  # the member failed by an error, not by a command
+    full_recovery: bool = added(False, since=5)  # a re-add cannot rely on the bitmaps alone
+    resume_sectors: int = added(0, since=5)  # a full recovery copies only dirty chunks below this
+    unverified: bool = added(False, since=5)  # unfinished writes may differ without a bitmap bit
+    last_role: int = added(-1, since=5)  # the role to which a failed raid10 member must return
+    site_loss: bool = added(False, since=5)  # the member failed together with a node or a site link
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
-    returned_after: Stamp = added(ZERO, since=5)  # re-added: what the other members showed then
-    bad_sectors: Ranges = added((), since=5)  # md failed it for reads in these sectors of the array
+    returned_after: Stamp = added(ZERO, since=5)  # the superblocks' version at the last re-add
+    bad_sectors: Ranges = added((), since=5)  # array sectors whose read errors failed the member
 
 
 class SyncKind(StrEnum):
-    RESYNC = "resync"  # all of [position, end): make the members equal
-    RECOVER = "recover"  # rebuild the RECOVERING members
-    BITMAP = "bitmap"  # what the bitmaps of dead lives say is dirty
-    CHECK = "check"  # compare the members, copy nothing
-    REPAIR = "repair"  # compare them, and make equal what differs
+    RESYNC = "resync"  # make the members equal, from the sync position to the end
+    RECOVER = "recover"  # rebuild the recovering members
+    BITMAP = "bitmap"  # resync the chunks that are dirty in the bitmaps of dead incarnations
+    CHECK = "check"  # compare the members without copying
+    REPAIR = "repair"  # compare the members and fix the differences
 
 
 LOOKING = frozenset({SyncKind.CHECK, SyncKind.REPAIR})
-"""Passes that somebody asked for; no state needs them, and they give way to all that one does."""
+"""The kinds of sync that only scrub. They yield to any resync or recovery that the array needs."""
 
 
 @dataclass(frozen=True, slots=True)
 class SyncPass:
-    """A resync that was begun by a commit and has not been ended by one."""
+    """A sync operation whose start is committed and whose end is not yet committed."""
 
-    serial: int  # grows with every pass of this array
+    serial: int  # rises with every sync of this array
     kind: SyncKind
-    position_sectors: int  # checkpoint: complete and flushed below this. raid1: array sectors;
-    # raid10: sectors of each device (md counts a raid10 resync in array sectors, so what is
-    # written to superblocks is converted)
-    started_s: int = added(0)  # of a check or repair, in seconds since the epoch; 0: unknown
-    background: bool = added(False, since=5)  # a repair after a crash, or of `span`
-    span: Ranges = added((), since=5)  # one range of the array that has bad sectors; (): all
+    # The sync is complete and flushed below this checkpoint. It counts sectors of each member, so
+    # it is converted for the superblocks of a raid10, where md counts a resync in array sectors.
+    position_sectors: int
+    started_s: int = added(0)  # Unix time at which a check or repair started; 0 if unknown
+    background: bool = added(False, since=5)  # an automatic repair, after a crash or of bad sectors
+    span: Ranges = added((), since=5)  # the one range of bad sectors to repair; () means everything
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """A check or repair that ran to its end."""
+    """The result of a completed check or repair."""
 
     kind: SyncKind
     started_s: int
@@ -148,7 +147,7 @@ class CheckResult:
 
 @dataclass(frozen=True, slots=True)
 class SyncLimits:
-    """Bounds of a window, in sectors, and of the speed, in KiB/s (0: as fast as it goes)."""
+    """Limits on the window size and the speed of a sync. A speed of 0 KiB/s means no limit."""
 
     window_min_sectors: int = 2 * 2048
     window_max_sectors: int = 32 * 2048
@@ -160,9 +159,10 @@ class SyncLimits:
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """Which life owns a bitmap slot; dirty once that life has ended and its bits remain.
+    """A write-intent bitmap slot and the incarnation that owns it.
 
-    stay: a life may leave an array and run it again; the number of this time, from 1.
+    The slot is `dirty` if the incarnation has ended and left bits behind. An incarnation may leave
+    an array and join it again, so `stay` numbers the array's joins, starting at 1.
     """
 
     index: int
@@ -174,21 +174,21 @@ class Slot:
 class BitmapMode(StrEnum):
     INTERNAL = "internal"
     NONE = "none"  # a crash costs a full resync, a failed member a full recovery
-    PENDING = "pending"  # being added: written, but not trusted yet
+    PENDING = "pending"  # the bitmap is being added: nodes write it, but do not rely on it yet
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A raid1 member that was split off. It is listed as FAULTY, and its role stays reserved."""
+    """A raid1 member that was split off. It is listed as faulty, and its role stays reserved."""
 
     uuid: ArrayId
     name: str
     device: DeviceId
     role: int
     created_s: int
-    ready: bool = False  # no node writes to it any more
-    pause_ms: int = 0  # the longest that any node suspended writes for it
-    readers: tuple[NodeId, ...] = ()  # the nodes that may have it assembled
+    ready: bool = False  # no node writes to the split member any more
+    pause_ms: int = 0  # the longest time for which any node suspended writes during the split
+    readers: tuple[NodeId, ...] = ()  # the nodes that may have the snapshot assembled
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,54 +198,52 @@ class ArrayState:
     uuid: ArrayId
     name: str
     level: int  # 1 or 10
-    layout: int  # raid10: 0x102 is near 2, 0x103 near 3; raid1: 0
-    chunk_sectors: int  # raid10 only, else 0
+    layout: int  # md's raid10 layout, such as 0x102 for two near copies; 0 for raid1
+    chunk_sectors: int  # 0 for raid1
     raid_disks: int
-    size_sectors: int  # used per member (component size)
+    size_sectors: int  # the size used on each member (md's component size)
     bitmap_chunk_sectors: int
     members: tuple[Member, ...]
-    resync_sectors: int | None  # equal below this, None: everywhere (resync_offset)
+    resync_sectors: int | None  # members are equal below this position; None if equal everywhere
     sync: SyncPass | None
     last_serial: int
     slots: tuple[Slot, ...]
-    running: tuple[Life, ...]  # the lives that may write to it
-    active: bool  # meant to run (False after --stop)
-    created_s: int  # seconds since the epoch, for the superblock
+    running: tuple[Life, ...]  # the incarnations that may write to the array
+    active: bool  # whether the array should run; False after --stop
+    created_s: int  # Unix time of creation, for the superblock
     updated_s: int
     next_number: int
-    paused_s: int = 0  # no pass begins or goes on, no spare takes over, since then; 0: not so
-    released: bool = False  # given back to plain md: its superblocks are, or are about to be, plain
-    released_at: Stamp = ZERO  # by that commit; in all its plain superblocks, whoever writes them
-    slot_count: int = 64  # bitmap slots of its cluster area, which tells the area's shape
-    slot_pages: int = 1  # of 4 KiB, for the bits of each slot: as they were laid out at first
-    mismatched_sectors: int = 0  # what the latest check or repair found different, as far as it
-    # came (md's mismatch_cnt)
-    former_sectors: int | None = None  # the component size of before, as long as not every node
-    # has the new one: see `used_sectors` and `shown_sectors`
-    stays: int = 0  # how often some life began to run it
-    readonly: bool = False  # no application writes to it, on any node
-    removed: tuple[Member, ...] = ()  # faulty when they were taken out; the bitmaps still tell all
-    # that they miss, so they may be re-added
-    set_name: str = ""  # in its superblocks, if not `name`: HOST:NAME, or what --name said
-    kept_slots: tuple[int, ...] = ()  # where members that are away may have bits that no other one
-    # has; no life gets them before those have recovered by the bitmap, or cannot any more
-    started_on: tuple[NodeId, ...] = added(())  # if not empty, only these nodes may run it
-    stopped_on: tuple[NodeId, ...] = added(())  # otherwise all nodes but these
+    paused_s: int = 0  # Unix time since which syncs and spare activation are paused; 0 if not
+    released: bool = False  # the array is being converted to plain md, or has been (--release)
+    released_at: Stamp = ZERO  # the commit of --release; every plain superblock gets this version
+    slot_count: int = 64  # the number of bitmap slots, which determines the cluster area's layout
+    slot_pages: int = 1  # the number of 4 KiB bitmap pages per slot, as first laid out
+    mismatched_sectors: int = 0  # md's `mismatch_cnt` for the latest check or repair, so far
+    former_sectors: int | None = None  # the old component size, until all nodes have the new size
+    stays: int = 0  # how many times an incarnation has joined the array
+    readonly: bool = False  # applications cannot write to the array on any node
+    removed: tuple[Member, ...] = ()  # removed faulty members that the bitmaps still cover
+    set_name: str = ""  # the name in the superblocks, such as HOST:NAME, if it differs from `name`
+    # An absent member may have bits in these bitmap slots that no other member has. The slots stay
+    # reserved until that member has recovered by the bitmap, or no longer can.
+    kept_slots: tuple[int, ...] = ()
+    started_on: tuple[NodeId, ...] = added(())  # if not empty, only these nodes may run the array
+    stopped_on: tuple[NodeId, ...] = added(())  # the nodes that must not run the array
     bitmap: BitmapMode = added(BitmapMode.INTERNAL)
     last_check: CheckResult | None = added(None)
     snapshot: Snapshot | None = added(None, since=4)
-    exclusive: bool = added(False, since=4)  # runs only where it was activated
-    repair_sectors: int | None = added(None, since=5)  # a crash has made a repair due from here on
-    block_bytes: int = added(512, since=5)  # logical block size, whichever members are left
-    forced_at: Stamp = added(ZERO, since=5)  # a forced start that some member may not show yet
-    old_copies: tuple[tuple[DeviceId, Stamp], ...] = added((), since=5)  # which it has accepted
-    unfenced: tuple[tuple[Life, DeviceId], ...] = added((), since=5)  # see rules/site_loss.py
-    suspect: Ranges = added((), since=5)  # these two in sectors of the array: rules/bad_sectors.py
-    unreadable: Ranges = added((), since=5)
-    sync_only: bool = added(
-        False, since=5
-    )  # exclusive, and runs without an owner: rules/unowned.py
-    kept_stopped: bool = added(False, since=5)  # exclusive, and not even that, after --stop
+    exclusive: bool = added(False, since=4)  # the array runs only on the node that activated it
+    repair_sectors: int | None = added(None, since=5)  # where the repair after a crash continues
+    block_bytes: int = added(512, since=5)  # the logical block size, kept when members change
+    forced_at: Stamp = added(ZERO, since=5)  # a forced start's commit, until all members have it
+    # The outdated members that the forced start accepted, each with the commit version it had.
+    old_copies: tuple[tuple[DeviceId, Stamp], ...] = added((), since=5)
+    # Lost incarnations, each with a failed member that its writes may still reach.
+    unfenced: tuple[tuple[Life, DeviceId], ...] = added((), since=5)
+    suspect: Ranges = added((), since=5)  # array sectors that need a repair after a read error
+    unreadable: Ranges = added((), since=5)  # array sectors that no in-sync member can supply
+    sync_only: bool = added(False, since=5)  # an unowned exclusive array runs only to be synced
+    kept_stopped: bool = added(False, since=5)  # after --stop, the writer starts no unowned sync
 
     def is_split(self, device: DeviceId) -> bool:
         return self.snapshot is not None and self.snapshot.device == device
@@ -255,7 +253,7 @@ class ArrayState:
         return self.snapshot is not None and not self.snapshot.ready
 
     def is_started_on(self, node: NodeId) -> bool:
-        """Whether the node is meant to run it; `running` says whether it does."""
+        """Return whether `node` should run the array. `running` lists the nodes that do."""
         if self.started_on:
             return node in self.started_on
         return self.active and node not in self.stopped_on
@@ -272,12 +270,12 @@ class ArrayState:
         return next((m for m in self.members if m.device == device), None)
 
     def with_member(self, member: Member) -> "ArrayState":
-        """The same, but for what this member has become."""
+        """Return a copy in which `member` replaces the member with the same device UUID."""
         members = tuple(member if m.device == member.device else m for m in self.members)
         return replace(self, members=members)
 
     def former(self, device: DeviceId) -> Member | None:
-        """One that was removed, and may be re-added."""
+        """Return the removed member with this UUID, if it may still be re-added."""
         return next((m for m in self.removed if m.device == device), None)
 
     @property
@@ -286,32 +284,32 @@ class ArrayState:
 
     @property
     def writable(self) -> tuple[Member, ...]:
-        """Members whose superblocks follow the commits: all but the faulty."""
+        """The members that are not faulty. Every commit is written to their superblocks."""
         return tuple(m for m in self.members if m.state is not MemberState.FAULTY)
 
     @property
     def used_sectors(self) -> int:
-        """What md uses of each member: while the size changes, the larger one."""
+        """The size that md uses on each member. During a resize, this is the larger size."""
         return max(self.size_sectors, self.former_sectors or 0)
 
     @property
     def shown_sectors(self) -> int:
-        """What applications see of that: while the size changes, the smaller one."""
+        """The size per member that applications see. During a resize, this is the smaller size."""
         return min(self.size_sectors, self.former_sectors or self.size_sectors)
 
     @property
     def exposed_sectors(self) -> int:
-        """What the device offers of each member: nothing, if it only runs for a sync."""
+        """The size per member that the block device offers; 0 if the array runs only to sync."""
         return 0 if self.sync_only else self.shown_sectors
 
     @property
     def degraded(self) -> int:
-        """How many roles have no member in sync."""
+        """The number of roles without an in-sync member."""
         return self.raid_disks - len(self.in_sync)
 
     @property
     def still(self) -> bool:
-        """Whether nothing may be copied in it: for maintenance, or as nothing is written."""
+        """Whether syncs are forbidden, because the array is read-only or paused."""
         return self.readonly or self.paused_s > 0
 
     def slot_of(self, life: Life) -> Slot | None:
@@ -320,16 +318,16 @@ class ArrayState:
 
 @dataclass(frozen=True, slots=True)
 class LeaveRecord:
-    """A daemon has stopped the array and exited before that was committed. clean: no bits left."""
+    """A record that a daemon stopped an array and exited before its departure was committed."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
     life: Life
     stay: int
-    clean: bool
+    clean: bool  # the daemon left no dirty bits in its bitmap slot
 
     def is_about(self, state: ArrayState) -> bool:
-        """Whether the state still lists the stay that has ended."""
+        """Return whether `state` still lists the incarnation under the join that has ended."""
         slot = state.slot_of(self.life)
         listed = state.uuid == self.array and self.life in state.running
         return listed and slot is not None and slot.stay == self.stay
@@ -340,7 +338,7 @@ class LeaveRecord:
 
 @dataclass(frozen=True, slots=True)
 class Voter:
-    """A line of clusterips that votes, and the UUID bound to it ('' until first seen)."""
+    """A voting node in clusterips. `node` is its UUID, or None until the node is first seen."""
 
     name: str
     node: NodeId | None
@@ -349,7 +347,7 @@ class Voter:
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """Passive storage that votes. id: read from the storage itself. kind: 'disk' or 'etcd'."""
+    """A quorum disk or etcd that votes. `kind` is 'disk' or 'etcd', and `id` is stored there."""
 
     id: NodeId
     kind: str
@@ -359,9 +357,10 @@ class Witness:
 
 @dataclass(frozen=True, slots=True)
 class Gone:
-    """An array that was released: its entries up to this stamp are void, wherever they turn up.
+    """The tombstone of a released array. Its entries up to `stamp` are void on every node.
 
-    serial: of its last pass; should it be adopted again, nothing late is taken for a new pass.
+    `serial` is the number of the array's last sync. If the array is adopted again, numbering
+    continues from there, so that a late message is not mistaken for part of a new sync.
     """
 
     array: ArrayId
@@ -371,7 +370,7 @@ class Gone:
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """The daemon with this start number has announced that its successor may take `window_ms`."""
+    """A restart that daemon number `start` has announced. The restart may take `window_ms`."""
 
     SINCE: ClassVar[int] = 6
 
@@ -382,17 +381,17 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The committed voter set. Spectators are not listed: nothing ever waits for them."""
+    """The committed cluster configuration. It omits spectators, since nothing waits for them."""
 
     uuid: str
     name: str
     voters: tuple[Voter, ...]
-    gone: tuple["Gone", ...] = ()  # arrays that were released, the latest last
-    level: int = added(FIRST_LEVEL)  # the feature level; it never goes down
-    timing: TimingValues = added(())  # in force on every node, from level 3 on
-    next_timing: TimingValues = added(())  # during a change of timings: the target
+    gone: tuple["Gone", ...] = ()  # tombstones of released arrays, oldest first
+    level: int = added(FIRST_LEVEL)  # the feature level, which never decreases
+    timing: TimingValues = added(())  # the timings in force on every node, from level 3 on
+    next_timing: TimingValues = added(())  # the new timings while a change is in progress
     witness: Witness | None = added(None)
-    writers: tuple[Life, ...] = added((), since=6)  # whose metadata writes may still land
+    writers: tuple[Life, ...] = added((), since=6)  # writers whose metadata writes may still land
     restarts: tuple[Restart, ...] = added((), since=6, optional=True)
 
     def restart_of(self, life: Life) -> Restart | None:
@@ -410,12 +409,12 @@ class ClusterState:
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One ordered change carrying the whole new state of an array or of the cluster.
+    """The unit of replication: one version of the whole state of an array or of the cluster.
 
-    recent: the last proposals that were committed, by which a retry is known; the newest last.
+    `recent` has the IDs of the last committed proposals, oldest first, to recognise retries.
     """
 
-    key: str  # CLUSTER_KEY or an ArrayId
+    key: str  # `CLUSTER_KEY` or an array's UUID
     stamp: Stamp
     state: ArrayState | ClusterState
     recent: tuple[str, ...] = ()
@@ -423,24 +422,24 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """A voter's durable promise: refuses terms below, voted for at most one in this one."""
+    """A node's persisted term and vote. It rejects lower terms, and votes once per term."""
 
     term: int
     voted_for: NodeId | None
 
 
-# --- changes: what may be proposed --------------------------------------------------------
+# --- changes that can be proposed ---------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class NewMember:
-    """A device a user named: its fresh UUID, where the user saw it, what fits on it."""
+    """A device that a user wants to make a member, with its new UUID and the user's path to it."""
 
     device: DeviceId
     path: str
     data_offset_sectors: int
     data_size_sectors: int
-    role: int = -1  # -1: a spare
+    role: int = -1  # -1 means a spare
     site: str = added("", since=5)
     write_mostly: bool = added(False, since=5)
 
@@ -460,26 +459,25 @@ class CreateArray:
     now_s: int
     set_name: str = ""
     bitmap: bool = added(True)
-    owner: NodeId | None = added(None, since=4)  # exclusive, and active on this node
-    slot_count: int = added(64, since=5)  # fewer if the data offset leaves no room for all
-    unreadable: Ranges = added((), since=6)  # the members hold filler there, from an earlier array
+    owner: NodeId | None = added(None, since=4)  # if set, the array is exclusive and active there
+    slot_count: int = added(64, since=5)  # fewer than 64 if the data offset leaves too little room
+    unreadable: Ranges = added((), since=6)  # sectors lost by an earlier array on these members
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptArray:
-    """--adopt: a plain md array as its superblocks describe it; nobody runs it yet.
+    """Take over a plain md array as its superblocks describe it (--adopt).
 
-    paths: where the user saw each of `state.members`, in their order. events: the highest event
-    count on them; the stamps of the array's commits are above it.
-
-    A stopped `state` is the other half of a forked array, and replaces it (rules/forks.py).
+    `paths` has the user's path for each of `state.members`, in order. `events` is the members'
+    highest event count, which the array's commit versions must exceed. A stopped `state` is the
+    other half of a forked array, and replaces that array (`rules/forks.py`).
     """
 
     array: ArrayId
     state: ArrayState
     paths: tuple[str, ...]
     events: int
-    clustered: bool = added(False)  # from md-cluster: an older writer would drop its bitmaps
+    clustered: bool = added(False)  # an md-cluster array, whose bitmaps older writers would lose
 
     @property
     def members(self) -> tuple[NewMember, ...]:
@@ -492,36 +490,37 @@ class AdoptArray:
 
 @dataclass(frozen=True, slots=True)
 class ReleaseArray:
-    """--release: stopped everywhere, its superblocks made plain, and then forgotten."""
+    """Stop the array on all nodes, convert it to plain md, and then forget it (--release)."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class StartArray:
-    """--assemble: meant to run from now on; each live node joins as it is able to."""
+    """Mark the array as started (--assemble). Each live node then joins it as soon as it can."""
 
     array: ArrayId
     force: bool = False
-    run: bool = False  # start even if degraded now
+    run: bool = False  # start even if the array would be degraded
     readonly: bool = False
-    omit: tuple[DeviceId, ...] = added(())  # not listed by the user: treated as missing
-    node: NodeId | None = added(None)  # on this node only
-    exclusive: bool = added(False, since=4)  # refused unless the array is exclusive
+    omit: tuple[DeviceId, ...] = added(())  # members that the user did not list count as missing
+    node: NodeId | None = added(None)  # the only node to start on; None means all nodes
+    exclusive: bool = added(False, since=4)  # refuse the change unless the array is exclusive
     migrate: bool = added(False, since=4)  # an exclusive array may be active on one other node
-    run_after_wait: bool = added(False, since=5, optional=True)  # `run`, after degraded_wait_ms
-    sync_only: bool = added(False, since=5)  # as in ArrayState; the writer's own
+    # After waiting `degraded_wait_ms` for missing members, start the array degraded.
+    run_after_wait: bool = added(False, since=5, optional=True)
+    sync_only: bool = added(False, since=5)  # the writer starts an unowned array only to sync it
 
 
 @dataclass(frozen=True, slots=True)
 class StopArray:
     array: ArrayId
-    node: NodeId | None = added(None)  # on this node only
+    node: NodeId | None = added(None)  # the only node to stop on; None means all nodes
 
 
 @dataclass(frozen=True, slots=True)
 class SetExclusive:
-    """--exclusive, which stops a shared array on all nodes but `node`, and --shared."""
+    """Make the array exclusive and stop it on all nodes but `node`, or make it shared again."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -530,22 +529,22 @@ class SetExclusive:
 
 
 class Doubt(StrEnum):
-    """Why a member that fails on one node goes, whatever the other nodes can do with it."""
+    """The kind of a local member failure, which decides whether other nodes may overrule it."""
 
     NONE = ""
     MISSED = "missed"
-    """md set it faulty by itself, and may have acknowledged writes that it lacks."""
+    """md set the member faulty by itself, and may have acknowledged writes that it lacks."""
     REWRITTEN = "rewritten"
-    """md wrote to it what another one had, past the gate: it comes back by a full recovery only."""
+    """md copied a mirror's data to the member past the write gate, so it needs a full recovery."""
     UNREACHABLE = "unreachable"
-    """No doubt, since an error gate holds its I/O. The node waits for a last copy."""
+    """The member is unreachable and its error gate holds I/O. The node waits for a last copy."""
     REFUSED = "refused"
-    """No doubt: it answers, but refused a request. On a last copy only that request fails."""
+    """The member answers, but refused a request. On a last copy, only that request fails."""
 
 
 @dataclass(frozen=True, slots=True)
 class SetReadonly:
-    """--readonly, --readwrite: whether applications may write to it, on every node."""
+    """Forbid or allow application writes to the array on all nodes (--readonly, --readwrite)."""
 
     array: ArrayId
     on: bool
@@ -553,7 +552,7 @@ class SetReadonly:
 
 @dataclass(frozen=True, slots=True)
 class SetPaused:
-    """--pause, --resume: whether anything is copied in it, and spares take over by themselves."""
+    """Pause or resume the array's syncs and the activation of spares (--pause, --resume)."""
 
     array: ArrayId
     on: bool
@@ -565,17 +564,17 @@ class FailMember:
     array: ArrayId
     device: DeviceId
     why: Words
-    seen_by: NodeId | None = None  # None: an administrator's command, or what it holds is in doubt
-    rewritten: bool = False  # Doubt.REWRITTEN: no bitmap tells what it holds
-    io_error: bool = added(False, since=4, optional=True)  # allows an automatic re-add
-    unreachable: bool = added(False, since=5, optional=True)  # an error gate holds its I/O
-    site_loss: bool = added(False, since=5)  # as in Member; the writer says
-    bad_sectors: Ranges = added((), since=5, optional=True)  # as in Member
+    seen_by: NodeId | None = None  # the reporting node; None if no other node may overrule it
+    rewritten: bool = False  # the member needs a full recovery (`Doubt.REWRITTEN`)
+    io_error: bool = added(False, since=4, optional=True)  # an I/O error allows an automatic re-add
+    unreachable: bool = added(False, since=5, optional=True)  # the member's error gate holds I/O
+    site_loss: bool = added(False, since=5)  # the writer's value for `Member.site_loss`
+    bad_sectors: Ranges = added((), since=5, optional=True)  # array sectors whose reads failed
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveMember:
-    """A faulty member or a spare; of an array that nobody runs, any that has no last copy."""
+    """Remove a faulty member or a spare, or any redundant member if no node runs the array."""
 
     array: ArrayId
     device: DeviceId
@@ -589,19 +588,19 @@ class AddMember:
 
 @dataclass(frozen=True, slots=True)
 class ReAddMember:
-    """A member that was in the array before: only what changed since is copied."""
+    """Bring back a former member, copying only the chunks that changed since it failed."""
 
     array: ArrayId
     device: DeviceId
     path: str
-    automatic: bool = added(False, since=4)  # by policy; found by its UUID, so path is empty
-    snapshot: ArrayId | None = added(None, since=4)  # --rejoin: ends this snapshot
-    write_mostly: bool | None = added(None, since=5)  # None: as before
+    automatic: bool = added(False, since=4)  # an automatic re-add finds the disk by UUID, not path
+    snapshot: ArrayId | None = added(None, since=4)  # the snapshot that --rejoin ends
+    write_mostly: bool | None = added(None, since=5)  # None keeps the member's setting
 
 
 @dataclass(frozen=True, slots=True)
 class SplitMember:
-    """--split: the member stops receiving writes and becomes a snapshot."""
+    """Stop writing to a member and turn it into a snapshot (--split)."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -613,7 +612,7 @@ class SplitMember:
 
 @dataclass(frozen=True, slots=True)
 class SettleSplit:
-    """No write to the snapshot is in flight on any node: it may be read. The writer's own."""
+    """Mark a snapshot as readable. The writer proposes this once no write to it is in flight."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -623,7 +622,7 @@ class SettleSplit:
 
 @dataclass(frozen=True, slots=True)
 class SetSnapshotReader:
-    """The node is about to assemble the snapshot, or has stopped it."""
+    """Record that `node` is about to assemble the snapshot, or has stopped it."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -634,7 +633,7 @@ class SetSnapshotReader:
 
 @dataclass(frozen=True, slots=True)
 class ForgetSnapshot:
-    """--forget: the snapshot ends, and its member stays faulty."""
+    """End a snapshot and leave its member faulty (--forget)."""
 
     SINCE: ClassVar[int] = 4
     array: ArrayId
@@ -643,7 +642,7 @@ class ForgetSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceMember:
-    """A spare (this one, or any) is to take the role of a member in sync, which then goes."""
+    """Replace an in-sync member with the spare `by`, or with any spare if `by` is None."""
 
     array: ArrayId
     device: DeviceId
@@ -652,7 +651,7 @@ class ReplaceMember:
 
 @dataclass(frozen=True, slots=True)
 class JoinRunner:
-    """The life has the array's members open and may run it; it gets a bitmap slot."""
+    """Give a bitmap slot to an incarnation that has opened the members, and let it run."""
 
     array: ArrayId
     life: Life
@@ -660,9 +659,9 @@ class JoinRunner:
 
 @dataclass(frozen=True, slots=True)
 class LeaveRunner:
-    """The life, alive, has stopped the array in order (no bits left behind).
+    """Remove an incarnation that has stopped the array cleanly, leaving no dirty bits.
 
-    stay: as its slot has it; the word of it may come when the life runs it again. 0: any.
+    `stay` names the join that ended, as the proposal may arrive after a rejoin. 0 matches any join.
     """
 
     array: ArrayId
@@ -672,18 +671,18 @@ class LeaveRunner:
 
 @dataclass(frozen=True, slots=True)
 class EndLife:
-    """The life was fenced or is over: its slot becomes dirty. stay: as of LeaveRunner."""
+    """Remove a fenced or ended incarnation from the array, and mark its bitmap slot as dirty."""
 
     array: ArrayId
     life: Life
-    stay: int = 0
-    lost_bits: bool = added(False, since=5)  # writes may have overtaken their bits; the writer says
-    unaware_of: tuple[DeviceId, ...] = added((), since=5)  # failures that it was never sent
+    stay: int = 0  # the number of the join that ended; 0 matches any join
+    lost_bits: bool = added(False, since=5)  # writes may have reached the disks before their bits
+    unaware_of: tuple[DeviceId, ...] = added((), since=5)  # failures never sent to the incarnation
 
 
 @dataclass(frozen=True, slots=True)
 class DeferFence:
-    """Fail these members, and fence the life from them later. The writer's own."""
+    """Fail these members now, and fence `life` from them later. The writer proposes this."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -693,7 +692,7 @@ class DeferFence:
 
 @dataclass(frozen=True, slots=True)
 class SettleFence:
-    """No write of the life can reach a failed member any more. The writer's own."""
+    """End a deferred fence, once no write of `life` can reach a failed member any more."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -702,7 +701,7 @@ class SettleFence:
 
 @dataclass(frozen=True, slots=True)
 class CloseRanks:
-    """The members of a raid1 move up into the vacant roles. The writer's own."""
+    """Move a raid1's members into its lowest roles, so that a returning member follows them."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -710,7 +709,7 @@ class CloseRanks:
 
 @dataclass(frozen=True, slots=True)
 class SetSites:
-    """The sites of members, as the writer's settings have them. The writer's own."""
+    """Record the site of each member, as the writer's settings give it."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -722,8 +721,8 @@ class BeginSync:
     array: ArrayId
     kind: SyncKind
     now_s: int = added(0)  # the requester's wall clock, for the record of a check or repair
-    background: bool = added(False, since=5)  # the repair after a crash; the writer's own
-    ranged: bool = added(False, since=5)  # with `background`: of the first suspect range instead
+    background: bool = added(False, since=5)  # an automatic repair, which the writer proposes
+    ranged: bool = added(False, since=5)  # a background repair of only the first suspect range
 
 
 @dataclass(frozen=True, slots=True)
@@ -731,23 +730,23 @@ class Checkpoint:
     array: ArrayId
     serial: int
     position_sectors: int
-    mismatched_sectors: int = 0  # found different so far by a check or a repair
+    mismatched_sectors: int = 0  # the differences that a check or repair has found so far
 
 
 @dataclass(frozen=True, slots=True)
 class EndSync:
-    """The pass is complete and flushed; slots: the dead lives whose slots were zeroed."""
+    """End a complete and flushed sync. `slots` names dead incarnations whose slots were zeroed."""
 
     array: ArrayId
     serial: int
     slots: tuple[Life, ...] = ()
     mismatched_sectors: int = 0
-    unreadable: Ranges = added((), since=5)  # of a pass with a span: what no member could supply
+    unreadable: Ranges = added((), since=5)  # sectors of a ranged repair that no member could read
 
 
 @dataclass(frozen=True, slots=True)
 class NoteBadSectors:
-    """These ranges of the array need a repair, or (the writer's own) no member can supply them."""
+    """Record array sectors that need a repair or, with `unreadable`, that no member can supply."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -757,14 +756,14 @@ class NoteBadSectors:
 
 @dataclass(frozen=True, slots=True)
 class StopLooking:
-    """--action=idle: a check or a repair that is under way ends where it is."""
+    """Cancel the running check or repair (--action=idle)."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class CancelRepair:
-    """The repair after a crash is switched off. The writer's own."""
+    """Cancel the repair after a crash. The writer proposes this if that repair is disabled."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -772,7 +771,7 @@ class CancelRepair:
 
 @dataclass(frozen=True, slots=True)
 class RaiseBlockSize:
-    """md has given the array this logical block size on some node."""
+    """Record the larger logical block size that md has given the array on some node."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -781,14 +780,14 @@ class RaiseBlockSize:
 
 @dataclass(frozen=True, slots=True)
 class MarkMembers:
-    """Nothing but a new stamp: older copies of members are known by it. The writer's own."""
+    """Raise only the commit version, so that older copies of the members can be recognised."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreSuperblocks:
-    """--assemble --force: claim members whose superblocks were overwritten, and write them anew."""
+    """Rewrite the superblocks of members on which they were overwritten (--assemble --force)."""
 
     SINCE: ClassVar[int] = 5
     array: ArrayId
@@ -797,7 +796,7 @@ class RestoreSuperblocks:
 
 @dataclass(frozen=True, slots=True)
 class SetRaidDisks:
-    """--grow --raid-devices: so many roles from now on (raid1); spares take the new ones."""
+    """Set the number of roles of a raid1 (--grow --raid-devices). Spares fill the new roles."""
 
     array: ArrayId
     raid_disks: int
@@ -805,35 +804,36 @@ class SetRaidDisks:
 
 @dataclass(frozen=True, slots=True)
 class SetSize:
-    """--grow --size: so much of each member, more or less than before. Of both sizes applications
-    see the smaller one, and md uses the larger one, until every node knows of it."""
+    """Begin to grow or shrink the size used on each member (--grow --size).
+
+    Until `SettleSize`, applications see the smaller of the two sizes and md uses the larger.
+    """
 
     array: ArrayId
     size_sectors: int
-    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # of enlarged disks
+    data_sizes: tuple[tuple[DeviceId, int], ...] = added((), since=5)  # sectors of enlarged disks
 
 
 @dataclass(frozen=True, slots=True)
 class SettleSize:
-    """Every node that runs the array knows its new size: that is what md uses, and what
-    applications see, from now on."""
+    """Complete a resize, once every node that runs the array has applied `SetSize`."""
 
     array: ArrayId
 
 
 @dataclass(frozen=True, slots=True)
 class SetBitmap:
-    """--grow --bitmap: add or remove the write-intent bitmaps."""
+    """Add or remove the write-intent bitmaps (--grow --bitmap)."""
 
     SINCE: ClassVar[int] = 3
     array: ArrayId
     on: bool
-    chunk_sectors: int = added(0, since=4)  # of the bitmaps that are added; 0: as before
+    chunk_sectors: int = added(0, since=4)  # the new bitmaps' chunk size; 0 keeps the old size
 
 
 @dataclass(frozen=True, slots=True)
 class SettleBitmap:
-    """Every node writes the bitmaps that were added: they are trusted. The writer's own."""
+    """Start to rely on newly added bitmaps. The writer proposes this once all nodes write them."""
 
     SINCE: ClassVar[int] = 3
     array: ArrayId
@@ -841,7 +841,7 @@ class SettleBitmap:
 
 @dataclass(frozen=True, slots=True)
 class BindVoter:
-    """The first sight of a line's node, or the re-admission of one that lost its state."""
+    """Bind a voter's name to a UUID, when the node is first seen or after it lost its state."""
 
     name: str
     node: NodeId
@@ -861,7 +861,7 @@ class RemoveVoter:
 
 @dataclass(frozen=True, slots=True)
 class SetWitness:
-    """One step in adding, weighting or removing the witness. The writer's own."""
+    """Add or remove the witness, or change its votes by one. The writer proposes each step."""
 
     SINCE: ClassVar[int] = 3
     witness: Witness | None
@@ -869,11 +869,10 @@ class SetWitness:
 
 @dataclass(frozen=True, slots=True)
 class ForgetArray:
-    """Every member of the released array is plain: the cluster forgets it. The writer's own.
+    """Drop an array from the cluster. The writer proposes this once a released array is plain md.
 
-    Or nobody runs it, and the last copy of its data is to be erased: then it is forgotten as it
-    stands (stamp: ZERO), and what is left on its other members belongs to no array. lost: or since
-    no node finds any of its members.
+    It also drops an array that no node runs, if its last copy is to be erased or, with `lost`, if
+    no node finds any member. `stamp` is then `ZERO`, and remaining members belong to no array.
     """
 
     array: ArrayId
@@ -884,7 +883,7 @@ class ForgetArray:
 
 @dataclass(frozen=True, slots=True)
 class SetRestart:
-    """A node's own. A window of 0 withdraws what its earlier daemons have announced."""
+    """Announce a restart of the proposer's daemon. A window of 0 withdraws the announcement."""
 
     SINCE: ClassVar[int] = 6
 
@@ -893,7 +892,7 @@ class SetRestart:
 
 @dataclass(frozen=True, slots=True)
 class ForgetWriter:
-    """No metadata write of this former writer can land any more. The writer's own."""
+    """Drop a former writer from the cluster entry, once none of its metadata writes can land."""
 
     SINCE: ClassVar[int] = 6
 
@@ -902,10 +901,10 @@ class ForgetWriter:
 
 @dataclass(frozen=True, slots=True)
 class EraseDevice:
-    """--zero-superblock: what md and a cluster left on a device that no array has. Done by the
-    writer; the commit only says so.
+    """Erase md's and mdcluster's metadata from a device that is in no array (--zero-superblock).
 
-    array, device: the member that it was, as it says itself. path: where the user saw it.
+    The writer erases it, and the commit only records that. `array` and `device` are the UUIDs in
+    the device's own superblock, and `path` is the path that the user gave.
     """
 
     array: ArrayId
@@ -915,14 +914,14 @@ class EraseDevice:
 
 @dataclass(frozen=True, slots=True)
 class HandOver:
-    """Planned transfer of the writer role; done once the target is writer. Never committed."""
+    """Transfer the writer role. This is never committed; it succeeds when `target` is writer."""
 
     target: NodeId
 
 
 @dataclass(frozen=True, slots=True)
 class Reconfigure:
-    """Raise the feature level, or take one step of a change of timings. The writer's own."""
+    """Raise the feature level, or take one step in changing timings. The writer proposes this."""
 
     SINCE: ClassVar[int] = 3
     level: int
@@ -980,10 +979,10 @@ Change = ArrayChange | ClusterChange
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What one change would do: the state it is made of, and who takes part.
+    """The dry-run result of one change: the states before and after it, and the nodes involved.
 
-    need: what has to be done first (`mdcluster.core.rounds.Kind`, '' for nothing), and by whom.
-    must: the lives that have to apply it, or be fenced, before it is done.
+    `need` is the `rounds.Kind` of the round before the commit, or '', and `asked` lists that
+    round's participants. The incarnations in `must` have to apply the change or be fenced.
     """
 
     before: ArrayState | ClusterState | None
@@ -995,7 +994,7 @@ class Outlook:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Changes as the writer would make them now, one after the other, and what they wait for."""
+    """The result of a dry run: each change in order, and the waits that would delay them."""
 
     outlooks: tuple[Outlook, ...]
     waits: tuple[Words, ...] = ()
@@ -1003,9 +1002,9 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """How every node finds and proves a device: the nonce that the writer wrote to it.
+    """A device that nodes must open, identified by the nonce that the writer wrote to it.
 
-    An empty nonce: the device is known, found by the UUID in its superblock.
+    An empty `nonce` means a known member, which nodes find by the UUID in its superblock.
     """
 
     device: DeviceId
