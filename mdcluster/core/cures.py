@@ -1,20 +1,19 @@
-"""Cures: the commands that messages recommend, as data from which their text is made."""
+"""Cures: the commands that error messages recommend, kept as data."""
 
 from typing import Annotated, Final, NamedTuple, Self
 
 DEVICE: Final = "DEVICE"
 NODE: Final = "NODE"
-"""These two stand for an argument that the administrator has to choose."""
+"""`DEVICE` and `NODE` are placeholders for arguments that the administrator has to choose."""
 
 WireCures = tuple[tuple[tuple[tuple[Annotated[str, "cut"], ...], ...], str, bool], ...]
 """`Cure` records as plain tuples, for messages between nodes."""
 
 
 class Cure(NamedTuple):
-    """Commands to run in order.
+    """Recommended commands, to be run in order on `node`, or on any voter if `node` is ''.
 
-    node: where to run them; '' for any voter.
-    risky: they lose data unless a condition holds, which the message states.
+    `risky` commands lose data unless a condition holds, which the message states.
     """
 
     commands: tuple[tuple[str, ...], ...]
@@ -25,7 +24,7 @@ class Cure(NamedTuple):
         return self._replace(commands=(*self.commands, ("mdcadm", *arguments)))
 
     def __str__(self) -> str:
-        from shlex import join  # noqa: PLC0415  it loads `re`, which most commands never need
+        from shlex import join  # noqa: PLC0415  `shlex` loads `re`, which slows every start
 
         return ", then ".join(map(join, self.commands)) + f" on {self.node}" * bool(self.node)
 
@@ -35,9 +34,9 @@ def mdcadm(*arguments: str, node: str = "", risky: bool = False) -> Cure:
 
 
 class Hint(str):
-    """Joined text and cures. The cures are alternatives, and the preferred one comes first.
+    """A string joined from text and cures. The cures are alternatives, best first.
 
-    String operations return a plain `str`: nest a hint in another to keep its cures.
+    String operations return a plain `str`. To keep the cures, nest a `Hint` in another `Hint`.
     """
 
     cures: tuple[Cure, ...]
@@ -50,22 +49,22 @@ class Hint(str):
 
 
 def run_first(*arguments: str, node: str = "") -> Hint:
-    """The hint of a refusal that this command removes."""
+    """Return the hint "run mdcadm ... first" for a refusal that this command resolves."""
     return Hint("run ", mdcadm(*arguments, node=node), " first")
 
 
 def to_start(name: str, *, exclusive: bool) -> tuple[str, str]:
-    """The arguments that start a stopped array."""
+    """Return the mdcadm arguments that start a stopped array."""
     return "--activate" if exclusive else "--assemble", name
 
 
 def to_stop(name: str) -> tuple[str, str, str]:
-    """The arguments that stop an array everywhere, whatever `[policy] stop` says."""
+    """Return the mdcadm arguments that stop an array on all nodes, despite `[policy] stop`."""
     return "--stop", name, "--all-nodes"
 
 
 def cures_of(text: str) -> tuple[Cure, ...]:
-    """Of a `Hint` or a `Reason`; other strings have none."""
+    """Return the cures of a `Hint` or `Reason`, or () for any other string."""
     return getattr(text, "cures", ())
 
 

@@ -1,23 +1,30 @@
-"""Who is writer: terms, pre-vote, votes, sticky voters, the lease, check-quorum, transfer.
+"""Election of the writer, the writer's lease, and transfer of the writer role.
 
-Rules of this file:
+The design follows Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, chapters 3, 4 and
+9), with pre-vote and check-quorum. It guarantees three things.
 
-* a vote is a durable promise and carries all that the voter has persisted;
-* a voter that heard a writer less than `sticky_ms` ago votes for nobody else, except for
-  the successor that this very writer named;
-* a starting or newly admitted voter withholds its vote for `withhold_ms`;
-* slow disks cost time, not terms: a node starts no campaign while its vote is being stored, and
-  a candidate counts late votes until it enters another term;
-* a candidate that is shown a newer voter set needs a quorum of that one, too;
-* a candidate that keeps being refused shows its voter set: a voter that missed the candidate's
-  admission may be needed for the quorum, and without a writer would never learn of it;
-* the lease counts from the send time of a round that a quorum acknowledged; a writer
-  without a lease, or that sees a higher term, is no writer any more;
-* a writer that hands over shuts its gate first and never opens it again in that term.
+A term has at most one writer. A voter persists its one vote per term before sending it, and any
+two quorums share a voter. If a vote reveals a newer voter set, the candidate needs a quorum of that
+set too.
 
-The design follows Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014, chapters
-3, 4 and 9) but for the log check: entries commit in parallel, so the winner takes the
-newest of each over its vote quorum and commits all again in its own term.
+At most one write gate is open. The lease counts from the *send* time of a heartbeat round that a
+quorum has acknowledged. Each voter of that quorum is then sticky: it votes for no other node for
+`sticky_ms`, which outlasts the lease despite clock drift (`timing.py`). Every winner needs one of
+these voters, so the old gate closes first. A starting or newly admitted voter may have forgotten or
+missed a lease, so it withholds its vote for `withhold_ms`. A writer steps down when its lease ends
+or it sees a higher term. Only a successor that the writer has named may bypass stickiness, and the
+writer closes its gate for the rest of the term before naming it.
+
+No commit is lost. Entries commit in parallel, so there is no log to compare as in Raft. Instead,
+each vote carries all entries that the voter has persisted. A quorum stored every commit, so some
+vote has it. The winner commits the newest version of each entry again before it opens its gate.
+
+Two more rules ensure progress:
+
+* A node does not campaign while its vote is being stored, and a candidate counts late votes until
+  it enters another term. Slow disks therefore delay an election, but do not restart it.
+* A candidate that is refused repeatedly sends its voter set. The quorum may need a voter that
+  missed the candidate's admission, and without a writer that voter would never learn of it.
 """
 
 from collections.abc import Callable, Iterable
@@ -38,10 +45,10 @@ from mdcluster.core.model import CLUSTER_KEY, ClusterState, Entry, Life, NodeId,
 from mdcluster.core.timing import withhold_after
 
 ROUNDS_MAX = 64
-"""Beat rounds remembered for the lease; older acknowledgements no longer count."""
+"""How many heartbeat rounds are remembered. Acknowledgements of older rounds are ignored."""
 
 SHOW_VOTERS_AFTER = 3
-"""Failed campaigns before a candidate shows its voter set. Most refusals end by themselves."""
+"""How many campaigns must fail before a candidate sends its voter set. Most refusals end sooner."""
 
 TIMER = "election"
 
@@ -58,7 +65,7 @@ Lost = Callable[[str], None]
 
 
 class Election:
-    """The election of one node."""
+    """One node's election state and, while the node is the writer, its lease."""
 
     def __init__(
         self,
@@ -80,31 +87,32 @@ class Election:
         self.writer: NodeId | None = None
         self.heard_ms: int | None = None
         self.former: tuple[NodeId, int] | None = None  # the last writer heard, and when
-        self.transferred: tuple[Life, int] | None = None  # who named this node, and for which term
-        self._attempts = 0  # since a writer was last heard
-        self.broken = ""  # why this node must not stand, vote or win
+        # The writer that named this node its successor, and the term of the resulting campaign.
+        self.transferred: tuple[Life, int] | None = None
+        self._attempts = 0  # campaigns since a writer was last heard
+        self.broken = ""  # why this node must not campaign, vote or win; '' if it may
         self.withhold_until_ms = 0
         self._was_voter = False
         self._votes: dict[NodeId, Vote] = {}
         self._partial_votes: dict[NodeId, Vote] = {}
         self._pre_votes: set[NodeId] = set()
-        self._shown: Entry | None = None  # the newest cluster entry that a candidate has shown
+        self._shown: Entry | None = None  # the newest cluster entry that a refused candidate sent
         self._campaign_term = 0  # the term whose votes this node is counting
         self._storing: tuple[int, int] | None = None  # term and time of a vote not yet durable
-        # the writer's lease
-        self._rounds: dict[int, int] = {}  # round -> send time
-        self._acked_ms: dict[NodeId, int] = {}  # node -> send time of its last acked round
-        self._quorum_sent: tuple[ClusterState, int] | None = None  # cached until the next ack
+        # The remaining fields are used only while this node is the writer.
+        self._rounds: dict[int, int] = {}  # the send time of each heartbeat round
+        self._acked_ms: dict[NodeId, int] = {}  # the send time of each node's last acked round
+        self._quorum_sent: tuple[ClusterState, int] | None = None  # cache of `_quorum_sent_ms`
         self.round = 0
         self.ready = False
         self.handing_over: NodeId | None = None
         self._opened_until_ms = 0
         self.lease_floor_ms = 0  # the end of a lease that was granted under earlier timings
 
-    # --- start, voters, timers ------------------------------------------------------------
+    # --- start-up and the election timer --------------------------------------------------
 
     def start(self, lease_before_ms: int) -> None:
-        """lease_before_ms: the longest lease this node served under in its last life."""
+        """Withhold the vote at first. `lease_before_ms` is the longest lease before this start."""
         wait_ms = withhold_after(self._env.timing, lease_before_ms)
         self.withhold_until_ms = self._env.now_ms + wait_ms
         self._was_voter = self.is_voter
@@ -112,10 +120,10 @@ class Election:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node has a vote in the newest set it knows.
+        """Whether this node has a vote in the newest voter set that it knows.
 
-        A commit gives it, and only a commit takes it: without those that clusterips calls
-        spectators by now there may be no quorum, or nobody to elect, that could commit it.
+        Only a commit removes a vote, even if clusterips now lists the node as a spectator. The
+        node may be needed, as a voter or as the writer, to make that very commit.
         """
         cluster, me = self._ledger.cluster, self._env.me.node
         name = None if self.spectator else self._env.name
@@ -130,7 +138,7 @@ class Election:
         return self._env.now_ms < self.withhold_until_ms
 
     def voters_changed(self) -> None:
-        """The set known here changed; a newly admitted voter withholds its vote at first."""
+        """Adjust to a new voter set. A newly admitted voter withholds its vote at first."""
         if self.is_voter and not self._was_voter:
             self._withhold()
         self._was_voter = self.is_voter
@@ -146,10 +154,10 @@ class Election:
         self._env.after((TIMER,), self._timeout_ms())
 
     def _retry_ms(self) -> int:
-        """After an attempt that may fail: a spread first, twice as long each time.
+        """Return the delay before the next campaign, which doubles with each attempt.
 
-        Whoever refused was sticky for a heartbeat longer, or stood at the same moment; neither
-        is a reason to sit out a whole time-out again.
+        The first delay is short. A refusal usually means that a voter was sticky for one more
+        heartbeat or campaigned at the same moment, and neither needs a whole election timeout.
         """
         t = self._env.timing
         span_ms = (t.election_max_ms - t.election_min_ms) << min(max(self._attempts - 1, 0), 8)
@@ -158,7 +166,7 @@ class Election:
         return self._env.jitter.between(span_ms // 2, span_ms)
 
     def _timeout_ms(self) -> int:
-        """Random, and a spread later for a voter that others outrank, or that is to be none."""
+        """Return a random election timeout, longer for a low-priority voter or future spectator."""
         t = self._env.timing
         base = self._env.jitter.between(t.election_min_ms, t.election_max_ms)
         mine = self._ledger.cluster.voter(self._env.me.node)
@@ -167,7 +175,7 @@ class Election:
         return base + (t.election_max_ms - t.election_min_ms if outranked else 0)
 
     def on_timer(self) -> None:
-        """Nobody was heard for a whole time-out: ask around."""
+        """Start a pre-vote, because no writer was heard for a whole election timeout."""
         if not self.is_voter or self.is_writer:
             return
         if self.withheld or self.broken or self._is_storing_vote():
@@ -183,28 +191,28 @@ class Election:
 
     def _ask(self, message: PreVote | RequestVote) -> None:
         for node in self._peers():
-            # A request promises nothing. Behind an fsync it would let rivals split the vote.
+            # A vote request need not wait for the fsync, and waiting would invite split votes.
             self._env.send(node, message, urgent=isinstance(message, RequestVote))
 
     def _peers(self) -> Iterable[NodeId]:
-        """All other nodes that have, or may have, a vote."""
+        """Return all other voters. Before bootstrap, voters are recognised by name."""
         cluster = self._ledger.cluster
         known = {v.node for v in cluster.voters if v.node is not None}
         if not cluster.uuid:
             known |= {n for n, name in self._env.names.items() if cluster.named(name)}
         return sorted(known - {self._env.me.node})
 
-    # --- what others see of a writer ------------------------------------------------------
+    # --- following a writer ---------------------------------------------------------------
 
     def hears_writer(self, sender: NodeId) -> None:
-        """A message of the writer of this term: sticky to it from now."""
+        """Follow `sender`, the writer of this term, and restart the sticky period."""
         self.role = Role.FOLLOWER
         if self.writer != sender:
             self.writer = sender
             self._env.notify("writer_changed", node=sender, term=self._ledger.term)
         self.heard_ms = self._env.now_ms
         self.former = sender, self._env.now_ms
-        self._attempts = 0  # since a writer was last heard
+        self._attempts = 0
         if self.is_voter:
             self._env.after((TIMER,), self._timeout_ms())
 
@@ -215,7 +223,7 @@ class Election:
 
     @property
     def sticky(self) -> bool:
-        """Bound to a writer that may still have a lease."""
+        """Whether this node must refuse candidates because a writer may still have a lease."""
         if self.is_writer:
             return self.has_lease
         if self.heard_ms is None:
@@ -225,10 +233,10 @@ class Election:
     # --- terms ---------------------------------------------------------------------------
 
     def sees_term(self, sender: NodeId, term: int, *, proven: bool) -> None:
-        """Adopt a higher term. A writer that sees one shuts its gate and stands down.
+        """Adopt `term` if it is higher. A writer then closes its write gate and steps down.
 
-        proven: a writer sends this, or a node that would otherwise never follow one. Any other
-        term of a node that is no voter here must not disturb a cluster that works.
+        A voter ignores the terms of non-voters, which must not disturb a working cluster. `proven`
+        overrides that: the sender is a writer, or cannot follow any writer of a lower term.
         """
         if term <= self._ledger.term:
             return
@@ -242,13 +250,13 @@ class Election:
         self._forget_writer()
 
     def raise_term(self, term: int, why: str) -> None:
-        """A writer gives its role up, so that whoever is elected next has a term above this."""
+        """Step down and enter `term`, so that the next writer is elected in a higher term."""
         self.stand_down(why)
         if term > self._ledger.term:
             self._ledger.enter(term, None)
 
     def stand_down(self, why: str) -> None:
-        """End this node's time as writer; the gate shuts before anything else happens."""
+        """Stop being the writer. The write gate closes before anything else happens."""
         self._env.emit(ShutGate())
         self.role = Role.FOLLOWER
         self.writer = None
@@ -274,7 +282,7 @@ class Election:
             self._pre_votes.add(sender.node)
             self._check_pre_votes()
         elif self._attempts > SHOW_VOTERS_AFTER and self._ledger.formed:
-            # A refused vote in the receiver's own term: earlier releases ignore it.
+            # Send the voter set as a refused vote in the receiver's term. Old releases ignore it.
             entry = self._ledger.entries[CLUSTER_KEY]
             self._env.send(sender.node, Vote(msg.term, False, "", (entry,), ()))
 
@@ -284,7 +292,7 @@ class Election:
                 self._shown = entry
 
     def _may_campaign(self, candidate: NodeId) -> bool:
-        """Whether it is a voter here, or in a newer set. `_has_won` decides whose votes count."""
+        """Return whether `candidate` is a voter, here or in a newer set that a candidate sent."""
         shown = self._shown
         newer = shown.state if shown and shown.stamp > self._ledger.stamp(CLUSTER_KEY) else None
         if isinstance(newer, ClusterState) and newer.voter(candidate) is not None:
@@ -292,7 +300,7 @@ class Election:
         return may_vote(self._ledger.cluster, candidate, self._env.names.get(candidate))
 
     def could_win(self, cluster: ClusterState, voter: NodeId) -> bool:
-        """Whether the pre-votes so far, and this voter's, would elect this node in that set."""
+        """Return whether the pre-votes so far, plus `voter`, would elect this node in `cluster`."""
         enough = is_quorum(cluster, {*self._pre_votes, voter}, self._env.names)
         return enough and may_vote(cluster, self._env.me.node, None)
 
@@ -303,7 +311,7 @@ class Election:
     # --- votes ---------------------------------------------------------------------------
 
     def _stand(self, transfer: int) -> None:
-        """Vote for oneself in the next term, durably, and ask the others."""
+        """Enter the next term, persist a vote for this node, and request the other votes."""
         self.role = Role.CANDIDATE
         self._votes = {}
         term = self._ledger.term + 1
@@ -311,16 +319,15 @@ class Election:
         self._campaign_term, self._storing = term, (term, self._env.now_ms)
         self._forget_writer()
         request = RequestVote(term, self.lines_digest, transfer)
-        # The own vote counts once it is durable: it comes back through the lane.
+        # The node's own vote counts only once it is durable, so it goes through the effect queue.
         self._env.send(self._env.me.node, self._vote(True, ""))
         self._ask(request)
         self._env.after((TIMER,), self._retry_ms())
 
     def _why_not(self, candidate: NodeId, lines_digest: str, transfer: int) -> str:
-        """Why this node would not vote for the candidate now ('' if it would)."""
-        # Whether this node's vote counts is for the candidate's voter set to say: it may have
-        # been admitted by a commit it has not seen, and be needed (Ongaro 2014, section 4.1),
-        # even if clusterips calls it a spectator again.
+        """Return why this node would not vote for `candidate` now, or '' if it would."""
+        # This node votes even if it believes that it is no voter. A commit that it has not seen may
+        # have admitted it, and the candidate's voter set decides (Ongaro 2014, section 4.1).
         if self.broken:
             return self.broken
         if not self._may_campaign(candidate):
@@ -352,7 +359,7 @@ class Election:
         self._ledger.enter(msg.term, sender.node)
         for part in vote_parts.split(self._vote(True, "")):
             self._env.send(sender.node, part)
-        # This empty vote comes back through the lane once the real one is durable.
+        # This empty vote returns through the effect queue once the real vote is durable.
         self._storing = msg.term, self._env.now_ms
         self._env.send(self._env.me.node, Vote(msg.term, False, "", (), ()))
         self._arm()
@@ -361,7 +368,7 @@ class Election:
         return self._storing is not None and self._storing[0] == self._ledger.term
 
     def _on_vote_stored(self) -> None:
-        """Postpone the next campaign by the time that took: other disks may be as slow."""
+        """Postpone the next campaign by the time that storing took, as other disks may be slow."""
         storing, self._storing = self._storing, None
         at_ms = self._env.timers.at_ms((TIMER,))
         if storing is not None and at_ms is not None and self.writer is None:
@@ -385,7 +392,7 @@ class Election:
             self._note_shown(msg.vector)
         if not self.counts_votes() or msg.term != self._ledger.term or not msg.granted:
             return
-        if self.broken:  # since it stood
+        if self.broken:  # the node became ineligible during its campaign
             return
         vote = vote_parts.merge(self._partial_votes.pop(sender.node, None), msg)
         if not vote_parts.is_complete(vote):
@@ -397,7 +404,7 @@ class Election:
             self._win(newest)
 
     def _newest(self) -> dict[str, Entry]:
-        """The newest entry of each key over all votes."""
+        """Return the newest entry of each key among all votes."""
         newest: dict[str, Entry] = {}
         for vote in self._votes.values():
             for entry in vote.vector:
@@ -422,7 +429,7 @@ class Election:
             for key, stamp in vote.projected:
                 projected[key] = max(stamp, projected.get(key, stamp))
         self.role = Role.WRITER
-        self._campaign_term = 0  # a term is won once
+        self._campaign_term = 0  # late votes must not win the same term again
         self.writer = self._env.me.node
         self.ready = False
         self.handing_over = None
@@ -433,7 +440,7 @@ class Election:
         self.lease_floor_ms = 0
         self._opened_until_ms = 0
         self._env.timers.cancel((TIMER,))
-        # Without a lease by then there is no quorum: stand down again.
+        # The new writer steps down unless a quorum has granted it a lease by this deadline.
         self._env.after(("lease",), self._env.timing.election_max_ms)
         self._env.notify("writer_changed", node=self.writer, term=self._ledger.term)
         self._won(newest, projected)
@@ -441,7 +448,7 @@ class Election:
     # --- lease ---------------------------------------------------------------------------
 
     def new_round(self) -> int:
-        """Number of a round of beats sent now."""
+        """Start a heartbeat round, record its send time, and return its number."""
         self.round += 1
         self._rounds[self.round] = self._env.now_ms
         self._rounds.pop(self.round - ROUNDS_MAX, None)
@@ -449,7 +456,7 @@ class Election:
         return self.round
 
     def on_round_ack(self, node: NodeId, round_: int) -> None:
-        """A node acknowledged a round of this term: the lease counts from when it was sent."""
+        """Record that `node` acknowledged a heartbeat round, which may extend the lease."""
         sent_ms = self._rounds.get(round_)
         if not self.is_writer or sent_ms is None:
             return
@@ -458,12 +465,12 @@ class Election:
         self._refresh_lease()
 
     def acked_since(self, sent_ms: int) -> set[NodeId]:
-        """The voters that have acknowledged a round sent at that time or later."""
+        """Return the nodes that have acknowledged a heartbeat sent at `sent_ms` or later."""
         return {node for node, at_ms in self._acked_ms.items() if at_ms >= sent_ms}
 
     @property
     def lease_until_ms(self) -> int:
-        """Until when the writer may act: 0 if it never had a quorum in this term."""
+        """The end of the writer's lease; 0 if no quorum has answered the writer in this term."""
         if not self.is_writer:
             return 0
         sent_ms = self._quorum_sent_ms()
@@ -472,7 +479,7 @@ class Election:
         return max(sent_ms + self._env.timing.lease_usable_ms, self.lease_floor_ms)
 
     def _quorum_sent_ms(self) -> int | None:
-        """Send time of the latest round that a quorum has acknowledged (this node: now)."""
+        """Return the send time of the latest heartbeat round that a quorum has acknowledged."""
         cluster, names = self._ledger.cluster, self._env.names
         if self._quorum_sent is not None and self._quorum_sent[0] is cluster:
             return self._quorum_sent[1]
@@ -502,46 +509,46 @@ class Election:
 
     @property
     def may_open_gate(self) -> bool:
-        """Ready (all is committed in this term), and the role is not being handed over."""
+        """Whether all entries are committed in this term and no transfer has begun."""
         return self.ready and self.handing_over is None
 
     def become_ready(self) -> None:
-        """Everything is committed again in this term: the gate may open."""
+        """Allow the write gate to open, now that every entry is committed in this term."""
         self.ready = True
         self._refresh_lease()
 
     def check_lease(self) -> None:
-        """Before anything else: a writer that stood still for too long is none any more.
+        """Step down if the lease has expired. This must run before any event is handled.
 
-        Else its overdue beat would find everybody silent, and have them fenced.
+        Otherwise a writer that was frozen would find all nodes silent, and have them fenced.
         """
         until_ms = self._env.timers.at_ms(("lease",))
         if until_ms is not None and self._env.now_ms >= until_ms:
             self.on_lease_timer()
 
     def on_lease_timer(self) -> None:
-        """Check-quorum: a writer without a lease is none."""
+        """Step down if no quorum has renewed the lease (Raft's check-quorum)."""
         if self.is_writer and not self.has_lease:
             self.stand_down("its lease expired without a quorum")
 
     # --- transfer ------------------------------------------------------------------------
 
     def begin_hand_over(self, target: NodeId) -> None:
-        """Shut the gate for the rest of this term; the word is given when all is quiet."""
+        """Close the write gate for the rest of this term. `give_word` completes the transfer."""
         self.handing_over = target
         self._env.emit(ShutGate())
 
     def give_word(self) -> None:
-        """Name the successor and follow. Everything gated has ended."""
+        """Send `Transfer` to the successor and step down. No gated write may be in flight."""
         target = self.handing_over
         if target is None:
             raise AssertionError("no transfer was started")
         self._env.send(target, Transfer(self._ledger.term, target))
         self.stand_down(f"handed over to {self._env.name_of(target)}")
-        self.heard_ms = None  # its own promise to itself ended with its gate
+        self.heard_ms = None  # the write gate is closed, so this node need not stay sticky
 
     def on_transfer(self, sender: Life, msg: Transfer) -> None:
-        """Honoured only from the writer of this very term that this voter is sticky to."""
+        """Campaign at once, if the current writer has named this node as its successor."""
         honoured = (
             msg.term == self._ledger.term
             and msg.target == self._env.me.node

@@ -1,7 +1,6 @@
-"""What the parts of the core share: who we are, the time, the timers, the way out.
+"""The context that all parts of a node share: identity, time, timers and emitted effects.
 
-One :class:`Env` belongs to one node. The composer (:mod:`mdcluster.core.node`) sets `now_ms`
-at every step and collects what the parts emitted; the parts never see a clock.
+`Node` sets `now_ms` at every step and collects the effects, so no part reads a clock.
 """
 
 from collections.abc import Callable
@@ -12,11 +11,11 @@ from mdcluster.core.model import Life, NodeId, Voter
 from mdcluster.core.timing import Timing
 
 TimerKey = tuple[str, ...]
-"""First the part that owns the timer ('election', 'beat', 'commit' ...), then what for."""
+"""A timer's key: the name of its handler, such as 'election', and then the handler's arguments."""
 
 
 class Timers:
-    """Deadlines by key; setting one again replaces it. Bounded by the keys in use."""
+    """Deadlines by key. Setting a key again replaces its deadline."""
 
     def __init__(self) -> None:
         self._at_ms: dict[TimerKey, int] = {}
@@ -35,7 +34,7 @@ class Timers:
         return self._at_ms.get(key)
 
     def take_due(self, now_ms: int) -> list[TimerKey]:
-        """Remove and return what is due, earliest first (ties by key: deterministic)."""
+        """Remove and return the keys that are due, earliest first. Ties are ordered by key."""
         due = sorted((at, key) for key, at in self._at_ms.items() if at <= now_ms)
         for _, key in due:
             del self._at_ms[key]
@@ -47,16 +46,16 @@ class Timers:
 
 
 class Jitter:
-    """Deterministic pseudo-random spread from a seed (the core must not read entropy).
+    """A seeded pseudo-random generator, which keeps the core deterministic.
 
-    A 64-bit linear congruential generator (Knuth, MMIX); only timeouts depend on it.
+    It is Knuth's 64-bit linear congruential generator (MMIX). Only timeouts depend on it.
     """
 
     def __init__(self, seed: int) -> None:
         self._x = seed & 0xFFFFFFFFFFFFFFFF
 
     def between(self, low: int, high: int) -> int:
-        """An integer in [low, high]."""
+        """Return an integer from `low` to `high`, inclusive."""
         self._x = (self._x * 6364136223846793005 + 1442695040888963407) & 0xFFFFFFFFFFFFFFFF
         return low + (self._x >> 33) % (high - low + 1)
 
@@ -69,14 +68,14 @@ class Env:
         self.name = name
         self.timing = timing
         self.names: dict[NodeId, str] = {me.node: name}
-        """Line names of all nodes seen, this one among them."""
+        """The clusterips name of every node seen so far, including this node."""
         self.voter_of: Callable[[NodeId], Voter | None] = lambda _: None
         self.sites: dict[str, str] = {}
-        """By line name, of the nodes that have one."""
+        """The site of each node that has one, by node name."""
         self.may_lose_bits: Callable[[Life], bool] = lambda _: False
-        """Whether a life's md lets writes overtake their bitmap bits. Set by the daemon."""
+        """Whether an incarnation's writes can land before their bitmap bits. Set by the daemon."""
         self.has_metadata_write: Callable[[], bool] = lambda: False
-        """Whether a metadata write is under way, even one past its deadline. Set by the daemon."""
+        """Whether a metadata write is in flight, even past its deadline. Set by the daemon."""
         self.now_ms = 0
         self.timers = Timers()
         self.jitter = Jitter(seed)
@@ -92,11 +91,10 @@ class Env:
         self._out.append(Notify(kind, tuple(facts.items())))
 
     def after(self, key: TimerKey, delay_ms: int) -> None:
-        """Set a timer relative to now."""
         self.timers.set(key, self.now_ms + delay_ms)
 
     def name_of(self, node: NodeId) -> str:
-        """What people call a node: its line, or its UUID if that is unknown."""
+        """Return the node's name in clusterips, or its UUID if the name is unknown."""
         if node in self.names:
             return self.names[node]
         voter = self.voter_of(node)

@@ -1,4 +1,4 @@
-"""Feature levels: how messages and stored records grow without stopping the cluster.
+"""Feature levels, which let messages and stored records gain fields in a running cluster.
 
 One number is the protocol version, the journal format and the feature level. A record grows by
 fields declared with `added`; a new message or change class declares `SINCE`. The cluster commits a
@@ -19,14 +19,14 @@ T = TypeVar("T")
 def added(default: T, *, since: int = 3, optional: bool = False) -> T:
     """Declare a field that was appended to its record at level `since`.
 
-    Any value but the default needs that level. An `optional` field is only advice: an older peer
-    gets the message without it.
+    Any value but the default needs that level. An `optional` field is exempt, and is left out of
+    messages to older peers.
     """
     return field(default=default, metadata={"since": since, "optional": optional})
 
 
 def required_level(value: object) -> int:
-    """The lowest level that can express a record, or a tuple of records."""
+    """Return the lowest feature level that can express a record or a tuple of records."""
     if isinstance(value, tuple):
         return max(map(required_level, value), default=FIRST_LEVEL)
     if not is_dataclass(value):

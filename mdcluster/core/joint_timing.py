@@ -1,11 +1,11 @@
 """Committed timings, and the joint timings that are in force while they change.
 
-A change takes two commits: old to joint, joint to new. Under joint timings a node stops by the
-shorter of two spans and waits for the longer, which is safe beside a node on the old timings and
-beside one on the new. The second commit waits until every node has stored the first, so old and new
-never meet.
+A change takes two commits: old to joint, and joint to new. Under joint timings, a node stops after
+the shorter of two spans and waits for the longer. That is safe next to nodes on the old timings and
+next to nodes on the new timings. The second commit waits until every node has stored the first, so
+the old and the new timings are never in force together.
 
-watchdog_ms is not committed. It describes hardware that each daemon programs at its start, and
+`watchdog_ms` is not committed. It describes hardware that each daemon programs at its start, and
 HELLO refuses a peer with another value.
 """
 
@@ -20,7 +20,7 @@ _SHORTER = frozenset({"heartbeat_ms", "grace_ms", "hold_target_ms", "retry_min_m
 
 @dataclass(frozen=True, slots=True)
 class JointTiming(Timing):
-    """Timings that are safe beside each of `sides`."""
+    """Timings that are safe next to nodes that use either of the timings in `sides`."""
 
     sides: tuple[Timing, ...] = ()
 
@@ -38,7 +38,7 @@ class JointTiming(Timing):
 
     @property
     def expiry_ms(self) -> int:
-        """After this time no lease or grace period of either side is left."""
+        """The time after which all leases and grace periods under either timings have ended."""
         return max(
             self.outlast(max(side.lease_ms, side.io_lease_ms) + side.grace_ms)
             for side in self.sides
@@ -58,7 +58,7 @@ def values_of(timing: Timing) -> TimingValues:
 
 
 def with_values(local: Timing, values: TimingValues) -> Timing:
-    """`local` supplies the timings that the cluster has not committed."""
+    """Return `local` with its timings replaced by the committed `values`."""
     return replace(local, **{name: value for name, value in values if name in _COMMITTED})
 
 

@@ -1,7 +1,7 @@
-"""What one node remembers: its promise and the newest entry of each key, as persisted.
+"""A node's persisted term, vote and entries, and the definition of a quorum.
 
-Rules of this file: stamps never go back; everything stored is asked to be persisted in the
-same step; whether an entry is committed is not known here (see commits.py and replica.py).
+Terms and commit versions never decrease. Each new term, vote or entry emits its persist effect in
+the same step. A stored entry may be uncommitted (see `leader/commits.py` and `local/replica.py`).
 """
 
 from collections import Counter
@@ -25,7 +25,7 @@ from mdcluster.core.model import (
 
 
 class Ledger:
-    """The durable memory of one node, mirrored."""
+    """The in-memory copy of the state that a node keeps in its journal."""
 
     def __init__(
         self,
@@ -43,8 +43,8 @@ class Ledger:
         self._genesis = genesis(cluster_name, lines)
         self._cluster_name = cluster_name
         self.entries = without_gone(self.entries, self.cluster)
-        self._runners: frozenset[Life] | None = None  # of these entries, once somebody asked
-        self._arrays_of: Counter[Life] = Counter()  # valid with _runners
+        self._runners: frozenset[Life] | None = None  # cache of `runners`
+        self._arrays_of: Counter[Life] = Counter()  # arrays per incarnation, cached with `_runners`
         self._unfenced: frozenset[Life] | None = None
         self.on_cluster: Callable[[], None] = lambda: None
 
@@ -55,7 +55,7 @@ class Ledger:
         return self.promise.term
 
     def enter(self, term: int, voted_for: NodeId | None) -> None:
-        """Promise to refuse terms below `term`. Persisted; never goes back."""
+        """Persist a term and vote. The term must not decrease, and a vote must not change."""
         if term < self.term or (
             term == self.term and self.promise.voted_for not in (None, voted_for)
         ):
@@ -69,7 +69,7 @@ class Ledger:
     # --- entries -------------------------------------------------------------------------
 
     def stamp(self, key: str) -> Stamp:
-        """Of the newest entry; for an array that is gone, of the last word about it."""
+        """Return the version of the newest entry, or of the tombstone of a released array."""
         entry = self.entries.get(key)
         return entry.stamp if entry else gone_at(self.cluster, key)
 
@@ -79,7 +79,7 @@ class Ledger:
 
     @property
     def runners(self) -> frozenset[Life]:
-        """Every life that may write to some array. Asked for in each step."""
+        """Every incarnation that may write to some array. It is cached, as every step needs it."""
         if self._runners is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
             self._arrays_of = Counter(life for state in states for life in state.running)
@@ -88,7 +88,7 @@ class Ledger:
 
     @property
     def unfenced(self) -> frozenset[Life]:
-        """Every life whose fence is deferred for some member. Asked for in each step."""
+        """Every incarnation whose fence is deferred for a member. The result is cached."""
         if self._unfenced is None:
             states = (e.state for e in self.entries.values() if isinstance(e.state, ArrayState))
             self._unfenced = frozenset(life for state in states for life, _ in state.unfenced)
@@ -107,7 +107,7 @@ class Ledger:
             self._runners = frozenset(+self._arrays_of)
 
     def store(self, entry: Entry) -> bool:
-        """Keep and persist, unless an entry at least as new is kept. False: it is older."""
+        """Persist `entry` if it is newer than the stored entry. Return False if it is outdated."""
         have = self.stamp(entry.key)
         if entry.stamp < have:
             return False
@@ -118,10 +118,10 @@ class Ledger:
             self._drop_void(entry)
             if entry.key == CLUSTER_KEY:
                 self.on_cluster()
-        return entry.key in self.entries  # else the word came late: the array is gone
+        return entry.key in self.entries  # False for a late entry of a released array
 
     def _drop_void(self, entry: Entry) -> None:
-        """Whoever keeps PersistEntry drops the same: it follows from the cluster entry."""
+        """Drop the entries of released arrays. The journal does the same when it stores `entry`."""
         if isinstance(entry.state, ClusterState):
             self.entries = without_gone(self.entries, entry.state)
             for gone in entry.state.gone:
@@ -132,7 +132,7 @@ class Ledger:
         return self.projected.get(key, ZERO)
 
     def note_projected(self, key: str, stamp: Stamp) -> None:
-        """Every writable member's superblock is at least there; persisted with the next entry."""
+        """Note that all non-faulty members have this version. The next entry persists the note."""
         if stamp > self.projected.get(key, ZERO):
             self.projected[key] = stamp
 
@@ -144,7 +144,7 @@ class Ledger:
 
     @property
     def cluster(self) -> ClusterState:
-        """The newest voter set known here; before the first commit, what clusterips proposes."""
+        """The newest known cluster state. Before the first commit, it comes from clusterips."""
         entry = self.entries.get(CLUSTER_KEY)
         if entry and isinstance(entry.state, ClusterState):
             return entry.state
@@ -155,38 +155,36 @@ class Ledger:
 
 
 def gone_at(cluster: ClusterState, key: str) -> Stamp:
-    """The stamp up to which entries of this array are void; ZERO if it was never released."""
+    """Return the version up to which a released array's entries are void, or else `ZERO`."""
     return next((g.stamp for g in cluster.gone if g.array == key), ZERO)
 
 
 def last_serial(cluster: ClusterState, key: str) -> int:
-    """Of an array that was released, the last pass; 0 for any other."""
+    """Return the serial of a released array's last sync, or 0 for any other array."""
     return next((g.serial for g in cluster.gone if g.array == key), 0)
 
 
 def without_gone(entries: dict[str, Entry], cluster: ClusterState) -> dict[str, Entry]:
-    """The entries but those of released arrays: void, from whatever node they come."""
+    """Return `entries` without the entries that a released array's tombstone makes void."""
     void: dict[str, Stamp] = {g.array: g.stamp for g in cluster.gone}
     return {k: e for k, e in entries.items() if k not in void or e.stamp > void[k]}
 
 
 def genesis(cluster_name: str, lines: tuple[Line, ...]) -> ClusterState:
-    """The voter set that clusterips proposes: its lines, nobody bound to them yet."""
+    """Return the cluster state before bootstrap, with the voters of clusterips and no UUIDs."""
     voters = tuple(Voter(x.name, None, x.priority) for x in lines if not x.spectator)
     return ClusterState("", cluster_name, voters)
 
 
 def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId, str]) -> bool:
-    """Whether these nodes can decide for this voter set: more than half of its votes.
+    """Return whether `nodes` hold more than half of the votes in `cluster`.
 
-    A line that no node is bound to has no vote and counts for nothing: it is BindVoter that
-    changes who decides, one node at a time. (Counted, two lines added before their nodes were
-    seen would leave four votes of which three are needed and two exist.)
+    A voter has no vote until `BindVoter` binds a UUID to its name, so the quorum changes by one
+    node at a time. Otherwise, adding two unseen nodes to a pair would require three of two votes.
 
-    The birth of a cluster (uuid '') is the exception: nobody is bound to a line yet, nodes
-    are known by `names` only, and every line must be there. A majority would not do: a node
-    that lost its memory and one that was never reached could found a second cluster beside
-    the first (docs/adr/0002).
+    Before bootstrap (`cluster.uuid` is ''), nodes are known only by `names`, and all voters are
+    needed. With a mere majority, a node that lost its state and a node that was never reached
+    could bootstrap a second cluster (docs/adr/0002).
     """
     present = set(nodes)
     if not cluster.uuid:
@@ -197,13 +195,13 @@ def is_quorum(cluster: ClusterState, nodes: Iterable[NodeId], names: dict[NodeId
 
 
 def votes_of(cluster: ClusterState) -> list[NodeId]:
-    """The holder of each vote: every bound line once, the witness as often as it has votes."""
+    """Return the holder of each vote. The witness appears once for each of its votes."""
     votes = [v.node for v in cluster.voters if v.node is not None]
     return votes + [cluster.witness.id] * cluster.witness.votes if cluster.witness else votes
 
 
 def may_vote(cluster: ClusterState, node: NodeId, name: str | None) -> bool:
-    """Whether this node has a vote in this set: bound to a line, or at one before the birth."""
+    """Return whether `node` is a voter in `cluster`. Before bootstrap, its name is enough."""
     if cluster.voter(node) is not None:
         return True
     return not cluster.uuid and name is not None and cluster.named(name) is not None

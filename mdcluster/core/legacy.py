@@ -1,4 +1,4 @@
-"""Refusals to and from the first release, which has no reason codes and parses these words.
+"""Compatibility with the first release, which has no reason codes and parses refusal texts.
 
 This is the only module that may look at the text of a refusal. Do not reword its strings.
 """
@@ -9,24 +9,24 @@ from mdcluster.core.cures import Cure
 from mdcluster.core.reasons import Code, Reason
 
 NOTHING_CHANGED: Final = "nothing was changed"
-"""After a lost connection, its client replaces this hint by a warning."""
+"""After a lost connection, the first release's client replaces this hint with a warning."""
 IF_MEANT: Final = "use --force if that is meant"
 IF_OVERWRITTEN: Final = "use --force if it is to be overwritten"
-"""On either hint, its `mdcadm --create` asks for confirmation."""
+"""`mdcadm --create` of the first release asks for confirmation on either of these two hints."""
 
 _LEAVE: Final = "leave"
-"""Its daemon leaves the array if the refusal of a member failure starts with this."""
+"""A first-release daemon leaves the array if the refusal of a member failure starts with this."""
 
 
 def text_for_peer(reason: Reason) -> str:
-    """The text that makes an old daemon leave the array exactly when the code says so."""
+    """Return a refusal text that makes an old daemon leave the array only for `LEAVE_ARRAY`."""
     if reason.code == Code.LEAVE_ARRAY:
         return f"{_LEAVE}: {reason}"
     return f"array {reason}" if reason.startswith(_LEAVE) else str(reason)
 
 
 def received(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
-    """The refusal that a peer or the local daemon sent; an old one sends no code."""
+    """Build a `Reason` from a received refusal, inferring the code if an old sender gave none."""
     cause, _, hint = text.rpartition("; ")
     if not cause or hint not in (NOTHING_CHANGED, IF_MEANT, IF_OVERWRITTEN):
         cause, hint = text, ""
@@ -37,7 +37,7 @@ def received(code: str, text: str, cures: tuple[Cure, ...] = ()) -> Reason:
 
 
 def _infer_code(cause: str, hint: str) -> Code:
-    # The whole phrase: other refusals start with the array's name, which may be "leave".
+    # Match the whole phrase, as other refusals start with the array's name, which may be "leave".
     if cause.startswith(f"{_LEAVE}: the other nodes can use "):
         return Code.LEAVE_ARRAY
     if cause.startswith("no writer: "):

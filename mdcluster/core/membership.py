@@ -1,25 +1,30 @@
-"""Who is there: beats and their answers, I/O leases, suspicion, reports, fencing.
+"""Heartbeats, I/O leases, failure detection and fencing.
 
-Rules of this file:
+The guarantee is that an incarnation counts as fenced only when it can no longer write. Silence
+never proves that. A silent node becomes suspect and is then evicted, but everything that depends on
+its end waits until a fence provider or an administrator confirms it, or until the node answers.
 
-* a beat goes out every `heartbeat_ms`; its acknowledgement renews the writer's lease (see
-  election.py) and asks for the sender's own I/O lease, which the *next* beat grants;
-* a node's I/O lease counts from when it sent the request that was granted; without one it
-  holds the writes of all its arrays;
-* silence proves nothing: a silent node is suspect, then evicted, but what depends on its
-  end waits until a fence provider confirms it, or it answers again;
-* no provider may act on a host before it has been silent for `fence_delay_ms`;
-* a node that answers while a provider acts on it stays out until that has ended;
-* a preemption cannot be taken back: a life that is locked out of a member stays out;
-* a node whose fence is deferred for a member has no I/O lease: it would read that member;
-* a daemon may end, and be started again, while its host goes on: providers are told;
-* a provider that goes by time counts from the last request for an I/O lease that could be
-  granted: nothing else that a node says lets it write for longer. So a life that is to be
-  fenced although it beats is granted nothing from then on, and a confirmation is void if a
-  request came while it was made;
-* a node has answered in a term once it has reported: what it runs, holds and knows, after
-  its own copying has ended and it has applied what was committed about the arrays that its
-  daemon found running. One whose daemon starts again in the same life has to report again.
+A provider that fences by time, such as the watchdog, relies on I/O leases. The writer sends a
+heartbeat every `heartbeat_ms`. Each acknowledgement renews the writer's lease (`election.py`) and
+requests an I/O lease, which the *next* heartbeat grants. That lease counts from when the node sent
+the request, and a node without one suspends all writes. So the arrival of the last request that
+could be granted (`heard_ms`) bounds how long the node may write, and providers count from there.
+Two rules keep that bound valid:
+
+* An incarnation that is marked for fencing gets no more leases, although it answers heartbeats.
+* A provider's confirmation is void if a newer request arrived in the meantime.
+
+A node must not resume writing while a fence can still hit it:
+
+* A node that answers while a provider acts on its host gets no lease until the action has ended.
+* A preemption cannot be undone, so an incarnation that is locked out of a member stays out.
+* A node whose fence is deferred for a member gets no lease, because it would read that member.
+
+No provider may act on a host before it has been silent for `fence_delay_ms`. Providers are told
+if only the daemon has exited, because it may restart while its host keeps running.
+
+A node counts as having answered in a term once it has sent a `Report`. It reports only after its
+own copying has ended and it has caught up on inherited arrays. A restarted daemon reports again.
 """
 
 from mdcluster.core.effects import NEVER, Fence, HoldAll
@@ -33,32 +38,32 @@ from mdcluster.core.waits import Cause, Wait
 from mdcluster.core.writer import Writer
 
 CLOSED_MS = 1_000
-"""A connection that ends so soon after the last word was closed by the other kernel: one that only
-carries nothing any more is given up after three times as long (mesh/options.py, path_ms)."""
+"""A connection that ends this soon after the last message was closed by the peer's kernel.
+A connection that only falls silent lasts three times as long (`path_ms` in `mesh/options.py`)."""
 ASKS_MAX = 64
 FENCED_MAX = 256
 WRITABLE = "the state directory is writable again"
 
 
 class Peer:
-    """What the writer knows of one other node in this term, of its present life."""
+    """The writer's view of another node's current incarnation, for one term."""
 
     def __init__(self, now_ms: int) -> None:
         self.since_ms = now_ms
         self.last_ack_ms = now_ms
-        self.silent_ms = now_ms  # since when it has not been heard
-        self.absent_ms = 0  # the former writer's silence before this term
-        self.acked = False  # at all, in this term
+        self.silent_ms = now_ms  # the time from which silence counts towards eviction
+        self.absent_ms = 0  # how long the former writer was already silent when this term began
+        self.acked = False  # the node has acknowledged a heartbeat in this term
         self.ask = 0
         self.file_digest = ""
         self.digest = -1
-        self.caught_up = False  # its present daemon has, at some time in this term
+        self.caught_up = False  # the node's current daemon had all commits at some time this term
         self.trouble = ""
         self.query_wait_ms = 0
 
 
 class Membership:
-    """The liveness side of one node."""
+    """One node's I/O lease and, while the node is the writer, its failure detector."""
 
     def __init__(
         self,
@@ -69,44 +74,44 @@ class Membership:
         *,
         outlives: bool,
     ) -> None:
-        """outlives: a life goes on without its daemon, for as long as its kernel."""
+        """`outlives` means that arrays keep running after their daemon exits (kernel driver)."""
         self._env = env
         self._ledger = ledger
         self._election = election
         self._writer = writer
         self._outlives = outlives
-        self._starts: dict[NodeId, int] = {}  # of the daemon that was seen last
-        self.lives: dict[NodeId, Life] = {}  # as the mesh last saw them
-        self._seen_ms = {env.me.node: env.now_ms}  # since when it has seen that very life
+        self._starts: dict[NodeId, int] = {}  # the start number of each node's latest daemon
+        self.lives: dict[NodeId, Life] = {}  # the incarnation that each node last connected with
+        self._seen_ms = {env.me.node: env.now_ms}  # when each current incarnation was first seen
         self.up: set[NodeId] = set()
-        # Their daemons have ended, not their hosts; or have begun, and have not been heard yet.
+        # Nodes whose daemon has exited on a running host, or has connected but not answered yet.
         self._closed: set[NodeId] = set()
-        # as the writer
+        # The next fields are used only while this node is the writer.
         self.peers: dict[NodeId, Peer] = {}
         self.reports: dict[Life, Report] = {}
         self.fencing: dict[Life, str] = {}
         self.fenced: dict[Life, str] = {}
-        self._condemned: dict[Life, int] = {}  # to be fenced though they beat; last heard
-        self._locked_out: set[Life] = set()  # preempted, but their last writes may still land
+        self._condemned: dict[Life, int] = {}  # the frozen `heard_ms` of nodes marked for fencing
+        self._locked_out: set[Life] = set()  # preempted incarnations whose writes may still land
         self._term_ms = 0  # when this node's term as writer began
-        # as anybody
-        self._acted_on: dict[Life, str] = {}  # by a provider, which may outlast the term
+        # The remaining fields are used in every role.
+        self._acted_on: dict[Life, str] = {}  # running fence actions, which may outlast the term
         self.suspects: frozenset[NodeId] = frozenset()
         self._ask = 0
         self._asked_ms: dict[int, int] = {}
         self._granted_until_ms = 0
         self.holding_all = False
-        self.trouble = ""  # why this node stores nothing
-        self.hung = ""  # why this node is as good as dead: it asks for no I/O lease any more
+        self.trouble = ""  # why this node cannot write its state directory
+        self.hung = ""  # why this node needs a reboot; if set, it requests no more I/O leases
 
-    # --- the mesh ------------------------------------------------------------------------
+    # --- connections ---------------------------------------------------------------------
 
     def peer_up(self, life: Life, name: str, start: int) -> None:
         same_life = self.lives.get(life.node) == life
         restarted = same_life and self._starts.get(life.node) != start
         if not same_life:
             self._seen_ms[life.node] = self._env.now_ms
-            self.peers.pop(life.node, None)  # what the former life asked for is not granted
+            self.peers.pop(life.node, None)  # drop the previous incarnation's lease request
         self.lives[life.node] = life
         self._starts[life.node] = start
         self.up.add(life.node)
@@ -121,7 +126,7 @@ class Membership:
             self._closed.discard(life.node)
 
     def _forget_process(self, life: Life) -> None:
-        """What was asked for, and answered, by a process that is gone; its md runs on."""
+        """Discard the lease request and report of a daemon that restarted under running arrays."""
         peer = self.peers[life.node]
         peer.ask, peer.digest, peer.query_wait_ms, peer.caught_up = 0, -1, 0, False
         self.reports.pop(life, None)
@@ -136,7 +141,7 @@ class Membership:
             self._env.notify("node_down", node=node, name=self._env.name_of(node))
 
     def _last_word_ms(self, node: NodeId) -> int:
-        """Known of those who talk all the time: the writer, and everybody to the writer."""
+        """Return when `node` was last heard, or `NEVER` unless it or this node is the writer."""
         if node == self._election.writer and self._election.heard_ms is not None:
             return self._election.heard_ms
         peer = self.peers.get(node)
@@ -144,13 +149,13 @@ class Membership:
             return NEVER
         return peer.last_ack_ms if peer.acked else peer.last_ack_ms - peer.absent_ms
 
-    # --- beats: the writer ----------------------------------------------------------------
+    # --- heartbeats on the writer ---------------------------------------------------------
 
     def begin_term(self) -> None:
-        """Just elected: nobody has answered yet; silence counts from now.
+        """Start to track the other nodes after winning an election. Silence counts from now.
 
-        That of the writer before counts from its last word, since the election has waited for it
-        already; but it may take as long to answer as a node that is not suspect.
+        The former writer's silence counts from its last message, since the election has already
+        waited for it. It still gets at least `suspect_ms` to answer.
         """
         now = self._term_ms = self._env.now_ms
         lives = self.listed().union(self._ledger.cluster.writers)
@@ -162,7 +167,7 @@ class Membership:
             node, heard_ms = former
             timing = self._env.timing
             self.peers[node].silent_ms = max(heard_ms, now + timing.suspect_ms - timing.evict_ms)
-            # At most one election timeout: for any longer, this node may have been the absent one.
+            # Count at most one election timeout, since this node may itself have been cut off.
             timeout_ms = 2 * timing.election_max_ms - timing.election_min_ms
             self.peers[node].absent_ms = min(now - heard_ms, timeout_ms)
         self.reports = {}
@@ -173,14 +178,14 @@ class Membership:
         self.peers = {}
         self.reports = {}
         self.fencing = {}
-        self.fenced = {}  # one that speaks again may be taken in by the next writer
+        self.fenced = {}  # the next writer may readmit a fenced incarnation that reappears
         self._condemned = {}
         self._locked_out = set()
         self._env.timers.cancel(("beat",))
         self._env.timers.cancel_all("fence")
 
     def beat(self) -> None:
-        """One round to everybody; looks after the silent in passing."""
+        """Check for silent nodes, and send a heartbeat to every connected node."""
         if not self._election.is_writer:
             return
         self._look_for_silence()
@@ -195,7 +200,7 @@ class Membership:
         self._env.after(("beat",), self._env.timing.heartbeat_ms)
 
     def _grantable(self, node: NodeId) -> int:
-        """The request of this node that may be granted now (0: none)."""
+        """Return the number of the node's I/O lease request if it may be granted, or else 0."""
         peer = None if self.is_kept_out(node) else self.peers.get(node)
         if peer is None or self.lives[node] in self._condemned:
             return 0
@@ -208,7 +213,7 @@ class Membership:
 
     def on_beat_ack(self, sender: Life, msg: BeatAck) -> None:
         if self.is_shut_out(sender):
-            return  # it gets no lease, so it holds its writes
+            return  # without a lease, the sender keeps its writes suspended
         peer = self.peers.setdefault(sender.node, Peer(self._env.now_ms))
         self._closed.discard(sender.node)
         peer.last_ack_ms = peer.silent_ms = self._env.now_ms
@@ -228,7 +233,7 @@ class Membership:
         self._writer.check_behind(sender.node)
 
     def _query(self, life: Life, peer: Peer) -> None:
-        """Ask for a report, with backoff."""
+        """Ask the node for a `Report`, at most once per two heartbeats."""
         if self._env.now_ms >= peer.query_wait_ms:
             peer.query_wait_ms = self._env.now_ms + 2 * self._env.timing.heartbeat_ms
             self._env.send(life.node, Query(self._ledger.term))
@@ -241,20 +246,20 @@ class Membership:
         self._writer.on_first_report(sender)
 
     def answered(self, life: Life) -> bool:
-        """Whether this life is there and has reported in this term."""
+        """Return whether `life` has sent its `Report` in this term, or is the writer itself."""
         return life in self.reports or life == self._env.me
 
     def alive(self, node: NodeId) -> bool:
-        """Whether the writer has lately heard this node (in this term)."""
+        """Return whether `node` has acknowledged a heartbeat in this term and is not suspect."""
         if node == self._env.me.node:
             return True
         peer = self.peers.get(node)
         return bool(peer and peer.acked) and node not in self.suspects
 
-    # --- silence and fencing: the writer ---------------------------------------------------
+    # --- failure detection and fencing on the writer ---------------------------------------
 
     def listed(self) -> frozenset[Life]:
-        """Every life that may write to some array."""
+        """Return every incarnation that may write to some array."""
         return self._ledger.runners
 
     def _look_for_silence(self) -> None:
@@ -272,10 +277,10 @@ class Membership:
 
     @property
     def unsettled(self) -> frozenset[NodeId]:
-        """Nodes that may be gone while their writes are not known to be complete everywhere.
+        """The nodes that may have died with writes that reached only some members.
 
-        For the writer, more than it suspects: also every listed life that has not answered in
-        this term, be it one whose node lives another life by now.
+        On the writer, these are the suspects plus every node that runs an array and has not
+        reported in this term. A report from a later incarnation of the node does not count.
         """
         if not self._election.is_writer:
             return self.suspects
@@ -283,24 +288,24 @@ class Membership:
         return self.suspects | silent
 
     def silent(self) -> frozenset[Life]:
-        """Listed lives that cannot be taken to serve their arrays."""
+        """Return the incarnations that should be running arrays, but may not be serving I/O."""
         return frozenset(filter(self.is_silent, self.listed() - {self._env.me}))
 
     def is_silent(self, life: Life) -> bool:
         connected = life.node in self.up and self.lives[life.node] == life
         if self._election.is_writer:
             return not connected or life.node in self.suspects or life in self.fenced
-        # Two followers may have lost only each other.
+        # Two followers may have lost only their mutual link, so the writer's view counts too.
         heard = self._election.writer not in (None, life.node) and not self.holding_all
         replaced = life.node == self._env.me.node or (life.node in self.up and not connected)
         return replaced or not (connected or (heard and life.node not in self.suspects))
 
     def died_unlisted(self, life: Life) -> bool:
-        """Silence evicts only those that run an array; a commit may wait for one that has left."""
+        """Return whether `life` fell silent after leaving all arrays. A commit may wait for it."""
         return life not in self.listed() and self._is_gone(life)
 
     def _is_gone(self, life: Life) -> bool:
-        """Silent for so long, or so clearly, that it is to be fenced."""
+        """Return whether `life` must be fenced, because it was replaced or was silent too long."""
         if life == self._env.me:
             return False
         if self._has_successor(life):
@@ -311,15 +316,14 @@ class Membership:
         silent_ms = self._env.now_ms - peer.silent_ms
         limit_ms = self._env.timing.evict_ms
         if life.node not in self.up and not self._outlives:
-            limit_ms = self._env.timing.suspect_ms  # its connection is gone, too: it has died
+            limit_ms = self._env.timing.suspect_ms  # the process has probably died, so evict sooner
         return silent_ms > limit_ms
 
     def _has_successor(self, life: Life) -> bool:
-        """Whether the node of this listed life lives a later one.
+        """Return whether a later incarnation of the same node has replaced `life`.
 
-        It answers in this term, which began with the other listed. One that was met before, and is
-        not heard any more, may as well be the life before: the listed one joined where this node
-        did not see it.
+        The other incarnation must have answered in this term. If it was only seen earlier, it may
+        be the older of the two, and `life` may have joined without this node seeing it.
         """
         if life.node == self._env.me.node:
             return life != self._env.me
@@ -327,29 +331,30 @@ class Membership:
         return seen not in (None, life) and peer is not None and peer.acked
 
     def condemn(self, life: Life) -> None:
-        """It beats, but cannot do what was committed: fenced unless it does so first."""
+        """Mark for fencing an incarnation that answers heartbeats but cannot apply a commit."""
         self._condemned.setdefault(life, self.heard_ms(life))
         self.evict(life)
 
     def is_condemned(self, life: Life) -> bool:
-        """Only what it has applied pardons it."""
+        """Return True until `life` applies its missed commits. Heartbeats do not clear the mark."""
         return life in self._condemned
 
     def pardon(self, life: Life) -> None:
-        """It has applied what it could not."""
+        """Clear the mark for fencing, because `life` has now applied the commits that it missed."""
         if life in self._condemned:
             del self._condemned[life]
             self.fencing.pop(life, None)
 
     def cancel_fencing(self, life: Life) -> None:
-        """It has left every array."""
+        """Stop fencing `life`, because it has left every array."""
         self._condemned.pop(life, None)
         self.fencing.pop(life, None)
 
     def heard_ms(self, life: Life) -> int:
-        """Since when no request of this life came that was, or may yet be, granted.
+        """Return when the last I/O lease request of `life` arrived that was or may be granted.
 
-        At the latest since this term began: a writer before this one granted nothing later.
+        The result is never before the start of this term, since earlier writers granted nothing
+        after that.
         """
         if life in self._condemned:
             return self._condemned[life]
@@ -359,7 +364,7 @@ class Membership:
         return peer.last_ack_ms if self.lives.get(life.node) == life else peer.since_ms
 
     def evict(self, life: Life) -> None:
-        """Have a silent life fenced; whoever waits for it goes on when that is confirmed."""
+        """Start to fence `life`. Work that waits for it continues once the fence is confirmed."""
         if life in self.fenced or life in self.fencing:
             return
         self.fencing[life] = "a fence provider"
@@ -385,14 +390,14 @@ class Membership:
         return Fence(life, name, heard_ms, succeeded_ms, closed, delay_ms, deferred, restart_ms)
 
     def succeeded_ms(self, life: Life) -> int:
-        """When a later life of its node was first seen; NEVER if none answers."""
+        """Return when a later incarnation of the node was first seen, or `NEVER` if none is up."""
         return self._seen_ms[life.node] if self._has_successor(life) else NEVER
 
     def ask_again_in(self, life: Life, delay_ms: int) -> None:
         self._env.after(("fence", life.node, life.boot_id), delay_ms)
 
     def has_closed(self, life: Life) -> bool:
-        """Whether its daemon has exited, and its host has gone on."""
+        """Return whether the daemon of `life` has exited while its host kept running."""
         return life.node in self._closed and self.lives.get(life.node) == life
 
     def _delay_left_ms(self, life: Life) -> int:
@@ -409,15 +414,15 @@ class Membership:
         self._env.notify("fence_started", node=ev.life.node, what=ev.what)
 
     def is_kept_out(self, node: NodeId) -> bool:
-        """In any incarnation: a power switch hits whatever runs on the host."""
+        """Return whether a provider is acting on the host, which would hit any incarnation."""
         return any(life.node == node for life in self._acted_on)
 
     def is_shut_out(self, life: Life) -> bool:
-        """For good, whatever it says."""
+        """Return whether `life` is fenced or preempted. Answering heartbeats does not undo that."""
         return life in self.fenced or life in self._locked_out
 
     def on_preempted(self, ev: Preempted) -> None:
-        """As with an md that hangs: suspend all writes, and leave the cluster until a reboot."""
+        """Suspend all writes and leave the cluster until a reboot, as this node is locked out."""
         why = f"{self._env.name} is fenced: a reservation locks it out of {ev.path}; reboot it"
         if not self.hung:
             self._env.notify("preempted", why=why)
@@ -442,14 +447,14 @@ class Membership:
     def on_confirmed(self, ev: Fenced) -> None:
         self._acted_on.pop(ev.life, None)
         if ev.deferred or ev.life not in self.fencing:
-            return  # it has answered meanwhile, or this node is no writer any more
+            return  # the fence is no longer wanted, or `deferred_fences.py` handles it
         if ev.heard_ms == self.heard_ms(ev.life):
             self._end(ev.life, ev.how)
         else:
-            self._ask_providers(ev.life)  # it had answered in between, and fell silent again
+            self._ask_providers(ev.life)  # the node answered in between, so the result is void
 
     def _end(self, life: Life, how: str) -> None:
-        """This life is over for certain."""
+        """Record that `life` is certainly fenced."""
         del self.fencing[life]
         self._condemned.pop(life, None)
         self._locked_out.discard(life)
@@ -462,14 +467,14 @@ class Membership:
             self._writer.on_life_fenced(life)
 
     def lives_of(self, node: NodeId) -> set[Life]:
-        """All lives of a node that are known here: as the mesh saw it last, and as listed."""
+        """Return the node's last connected incarnation, and all that the stored entries list."""
         listed = self.listed().union(self._ledger.unfenced, self._ledger.cluster.writers)
         lives = {life for life in listed if life.node == node}
         seen = self.lives.get(node)
         return lives | {seen} if seen is not None else lives
 
     def vouch(self, life: Life) -> None:
-        """An administrator says this life is dead: believed only of one that is silent."""
+        """Accept an administrator's confirmation that `life` is dead, unless it still answers."""
         if self.lives.get(life.node) == life and self.alive(life.node):
             return
         self._writer.on_vouched(life)
@@ -477,12 +482,11 @@ class Membership:
             self._end(life, "confirmed by an administrator")
 
     def trouble_of(self, node: NodeId) -> str:
-        """Why a node that the writer hears stores nothing ('' if it does)."""
+        """Return why a live node cannot write its state directory, or '' if it can."""
         return self.peers[node].trouble if node in self.peers and self.alive(node) else ""
 
     def waiting(self) -> list[Wait]:
-        """Nodes that answer and are of no use: those that store nothing; and lives that were
-        declared dead, granted nothing in this term."""
+        """Return a wait for each node that cannot write its journal, or that fencing keeps out."""
         out = [
             Wait(node, Cause.STATE_DIRECTORY, why, (self._env.name_of(node),), WRITABLE)
             for node in sorted(self.peers)
@@ -504,14 +508,14 @@ class Membership:
                 out.append(Wait(life.node, Cause.LEASE, text, (name,), ends))
         return out
 
-    # --- beats: everybody else --------------------------------------------------------------
+    # --- heartbeats on followers ------------------------------------------------------------
 
     def on_beat(
         self, sender: Life, msg: Beat, digest: int, file_digest: str, *, writing: bool = False
     ) -> None:
         self.suspects = frozenset(msg.suspects)
         if self.hung:
-            return  # its silence has it fenced
+            return  # staying silent makes the writer fence this node
         sent_ms = self._asked_ms.get(msg.granted_ask)
         if sent_ms is not None:
             until_ms = sent_ms + self._env.timing.io_lease_usable_ms
@@ -524,19 +528,19 @@ class Membership:
         self.check_io_lease()
 
     def new_writer(self) -> None:
-        """Requests sent to another writer are not granted by this one."""
+        """Forget the I/O lease requests sent to the previous writer."""
         self._asked_ms = {}
 
     # --- the I/O lease ----------------------------------------------------------------------
 
     @property
     def io_lease_until_ms(self) -> int:
-        """Until when this node may serve writes; the writer's own lease counts for it."""
+        """The end of this node's I/O lease. The writer's lease also serves as its I/O lease."""
         own = self._election.lease_until_ms if self._election.ready else 0
         return max(self._granted_until_ms, own)
 
     def check_io_lease(self) -> None:
-        """Hold everything without a lease, serve again with one."""
+        """Suspend all writes if this node has no I/O lease, and resume them when it has one."""
         until_ms = self.io_lease_until_ms
         out = bool(self.hung) or self._env.now_ms >= until_ms
         out = out or self.has_deferred_fence(self._env.me)

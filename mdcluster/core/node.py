@@ -1,22 +1,10 @@
-"""One node of the cluster: `step(event, now_ms) -> effects`. Composes the parts.
+"""The state machine of one node, composed from the parts of the core.
 
-Nothing is decided here that has a file of its own:
+`Node.step` takes an event and returns effects. It first passes the event to its handler
+(`routes.py`). It then updates everything that any event may affect, such as the suspension of
+writes without an I/O lease and the pinning of reads, and finally sets the timer.
 
-    routes.py      where events, messages and timers go
-    writer.py      this node as the writer: its term, the hand-over
-    election.py    terms, votes, the lease            ledger.py     what is remembered
-    membership.py  beats, I/O leases, fencing         replica.py    persist, apply, release
-    commits.py     the writer's pipelines             rounds.py, preparing.py  before a commit
-    evaluation.py  what a proposal would lead to
-    keeper.py      the writer's own initiative        resync.py, holds.py      windows
-    foresight.py   dry runs                           pins.py       stable reads
-    asks.py        proposals that begin here
-    feeding.py     until when the watchdog is fed     read_lease.py a spectator's reads
-    responder.py   its part in a writer's rounds      departures.py failures, leaving, stopping
-    view.py        what people may see                why.py        what does not go on
-
-The order within a step: the parts' reactions, then what follows of any change (holding all
-without an I/O lease, pinning reads, the writer's own proposals), then the timer.
+Decisions belong in the parts, which ARCHITECTURE.md lists.
 """
 
 from collections.abc import Callable, Iterable
@@ -143,8 +131,8 @@ from mdcluster.core.writer import Writer
 
 GATED = (StartSync, ZeroSlot, WriteNonces, EraseSuperblock, WriteSuperblocks)
 GATED_ENDS = (SyncStopped, SlotZeroed, NoncesWritten, Erased, SuperblocksWritten)
-"""Work behind the gate, and the events that end it, one each: until the last has come, a node
-neither reports to another writer nor gives the word to a successor."""
+"""`GATED` effects pass the write gate, and each ends with one `GATED_ENDS` event. Until all have
+ended, a node neither reports to another writer nor completes a transfer of the writer role."""
 
 OF_THE_WRITER = (
     Beat,
@@ -157,11 +145,11 @@ OF_THE_WRITER = (
     Probe,
     Hold,
 )
-"""Messages that only the writer of their term sends; any of them is a sign of its life."""
+"""Messages that only the writer of their term sends, so each shows that the writer is alive."""
 
 
 class Node:
-    """The core of one node. Not thread-safe; never blocks; all state is in its parts."""
+    """The core of one node. It never blocks and is not thread-safe."""
 
     def __init__(
         self,
@@ -191,11 +179,12 @@ class Node:
         degraded_wait_ms: int = DEGRADED_WAIT_MS,
         left: Iterable[LeaveRecord] = (),
     ) -> None:
-        """start: number of this start of the daemon. outlives: md runs on without the daemon, and
-        so does the life; inherited: what md was found to run, all of it held whole.
+        """Build the node from its configuration and its persisted state.
 
-        timing is in force until the cluster commits timings; configured_timing is what this node
-        then asks for, if that differs. left: the leave records in the journal.
+        `start` counts the daemon's starts. `outlives` means that arrays keep running without the
+        daemon, and `inherited` lists the arrays found running, whose writes are all suspended.
+        `timing` applies until the cluster commits timings, and `configured_timing`, if given, is
+        the set that this node requests. `left` has the journal's leave records.
         """
         self.env = Env(me, name, timing, seed)
         self.env.now_ms = now_ms
@@ -203,17 +192,18 @@ class Node:
         self._spectator = spectator
         self._lease_before_ms = lease_before_ms
         self._serial_holds = serial_holds
-        self.registers = False  # set by the daemon: see Report
+        self.registers = False  # the daemon sets this if the node registers reservation keys
         self.me = me
         self._start = start
         self._outlives = outlives
-        self.gated = 0  # gated work under way: copying, slots, nonces, superblocks
+        self.gated = 0  # the number of `GATED` effects in progress
         self._query_from: tuple[NodeId, int] | None = None
         self._apply_wait_ms: dict[str, int] = {}
         self.writer = Writer(self)
         self.ledger = Ledger(self.env, promise, entries, projected, cluster_name, lines)
         self.upgrade = Upgrade(self, configured_timing or timing, version, reset=reset_timing)
-        self.env.voter_of = lambda node: self.ledger.cluster.voter(node)  # noqa: PLW0108 - it changes
+        # `ledger.cluster` is replaced by each new cluster entry, so its method cannot be bound.
+        self.env.voter_of = lambda node: self.ledger.cluster.voter(node)  # noqa: PLW0108
         self.ledger.on_cluster = self.upgrade.on_cluster
         self._compose()
         self.departures.local_fault = local_fault
@@ -286,7 +276,7 @@ class Node:
         self.waiver = Waiver(self)
 
     def _compose_writer(self, local_fault: str, limits: SyncLimits) -> None:
-        """What has something to do only while this node is the writer."""
+        """Create the parts that are active only while this node is the writer."""
         env = self.env
         self.rounds = Rounds(env)
         self.preparing = Preparing(
@@ -322,7 +312,7 @@ class Node:
         self.foresight = Foresight(env, self.commits, self.preparing, lambda: waits_of_writer(self))
 
     def _inherit(self, arrays: frozenset[ArrayId]) -> None:
-        """What md runs since before this process began; what it should run, and does not."""
+        """Take over the arrays that md already runs, and note listed arrays that it does not."""
         self.replica.inherit(arrays)
         for array in sorted(arrays):
             self.holds.inherit(array)
@@ -333,10 +323,10 @@ class Node:
             if state is not None and self.me in state.running and state.uuid not in arrays
         ]
 
-    # --- the contract -------------------------------------------------------------------
+    # --- the runtime's interface --------------------------------------------------------
 
     def start(self) -> list[Effect]:
-        """The first effects of a process: of a life, or of one that goes on."""
+        """Return the first effects of a newly started daemon."""
         self.election.start(max(self._lease_before_ms, self.upgrade.committed_timing.lease_ms))
         self.read_leases.start()
         for array in self._not_running:
@@ -344,7 +334,7 @@ class Node:
         return self._finish()
 
     def step(self, event: Event, now_ms: int) -> list[Effect]:
-        """React to one event. Time may stand still between steps, but never goes back."""
+        """Handle one event and return its effects. The node's time never goes backwards."""
         self.env.now_ms = max(now_ms, self.env.now_ms)
         self.election.check_lease()
         if isinstance(event, GATED_ENDS):
@@ -353,7 +343,7 @@ class Node:
         return self._finish()
 
     def _finish(self) -> list[Effect]:
-        """What follows of any change."""
+        """Update everything that any event may affect, and return the effects of this step."""
         self.waiver.tend()
         self.membership.check_io_lease()
         self.pins.tend(
@@ -370,7 +360,7 @@ class Node:
             and not self.membership.holding_all
         ):
             self.restarts.withdraw()
-        self.departures.behind &= not self.election.ready  # a writer has every commit
+        self.departures.behind &= not self.election.ready  # a ready writer has every commit
         if self.election.handing_over is None:
             self.departures.try_stop()
         self.witness.tend()
@@ -399,17 +389,17 @@ class Node:
     def on_left_timer(self, key: TimerKey) -> None:
         self.departures.propose_left(ArrayId(key[1]), int(key[2]), clean=key[3] == "clean")
 
-    # --- messages: who may say what -----------------------------------------------------
+    # --- checking the sender and term of a message --------------------------------------
 
     def on_received(self, ev: Received) -> None:
         sender, msg = ev.sender, ev.message
         if sender != self.me and self.membership.lives.get(sender.node) != sender:
-            return  # of a life that has ended, or that was never announced
+            return  # the sender is not the node's current incarnation
         if self._is_current(sender, msg):
             self._messages[type(msg)](sender, msg)
 
     def _is_current(self, sender: Life, msg: Message) -> bool:
-        """Adopt higher terms; drop what an older term sent, and tell its writer."""
+        """Adopt a higher term and return whether to handle `msg`. Reject an outdated heartbeat."""
         if isinstance(msg, PreVote | RequestVote | Profile):
             return True
         of_writer = isinstance(msg, OF_THE_WRITER)
@@ -438,7 +428,7 @@ class Node:
             self.asks.new_writer()
 
     def _hears_writer(self) -> bool:
-        """Whether somebody tells this node who is suspect."""
+        """Return whether this node is a ready writer, or has heard one within `suspect_ms`."""
         if self.election.is_writer:
             return self.election.ready
         heard_ms = self.election.heard_ms
@@ -449,7 +439,7 @@ class Node:
             return self.me.node if self.election.ready else None
         return self.election.writer if self.election.sticky or self._hears_writer() else None
 
-    # --- beats and reports --------------------------------------------------------------
+    # --- heartbeats and reports ---------------------------------------------------------
 
     def on_beat(self, sender: Life, msg: Beat) -> None:
         self.witness_setup.report_to(sender.node)
@@ -467,9 +457,9 @@ class Node:
         self._query_from = (sender.node, msg.term)
 
     def _try_report(self) -> None:
-        """Answer a query as soon as this node's own copying, and moving of holds, has ended.
+        """Answer a pending `Query`, once no gated write or move of a suspended range is running.
 
-        And once it has caught up with what it inherited.
+        A restarted daemon must also have caught up on the arrays that it inherited.
         """
         if self._query_from is None or self.gated or self.holds.moving:
             return
@@ -484,7 +474,7 @@ class Node:
             Report(term, applied, running, holds, self._serial_holds, registers=self.registers),
         )
 
-    # --- a replica ----------------------------------------------------------------------
+    # --- storing and applying entries ---------------------------------------------------
 
     def on_replicate(self, sender: Life, msg: Replicate) -> None:
         self.replica.on_replicate(sender.node, msg)
@@ -521,24 +511,24 @@ class Node:
             if isinstance(entry.state, ClusterState):
                 self._forget(entry.state.gone)
             if not self.election.is_voter and self.ledger.formed:
-                self.departures.leave_all(NO_VOTER)  # a spectator by now runs nothing, either
+                self.departures.leave_all(NO_VOTER)  # a node without a vote must not write
         elif isinstance(entry.state, ArrayState):
             self.departures.state_applied(entry.state)
             self.read_leases.on_applied(entry)
-            if self._spectator and self.replica.runs(entry.state):  # its md ran on from before
+            if self._spectator and self.replica.runs(entry.state):  # a former voter still runs it
                 self.departures.leave(entry.state.uuid, NO_VOTER)
         if self.election.is_voter:
             self.departures.voter_again()
 
     def _forget(self, gone: tuple[Gone, ...]) -> None:
-        """Arrays that were given back; should one ever come again, it comes as a new one."""
+        """Drop all state of released arrays. An array that is adopted again starts afresh."""
         for array in self.replica.take_gone(gone):
             if self.replica.is_gone(array):
                 self.departures.forget(array)
                 self.keeper.forget(array)
                 self.holds.left(array)
 
-    # --- departures ---------------------------------------------------------------------
+    # --- member failures and bad sectors ------------------------------------------------
 
     def on_member_failed(self, ev: MemberFailed) -> None:
         self.departures.member_failed(ev)
@@ -551,7 +541,8 @@ class Node:
             return
         change = NoteBadSectors(ev.array, found)
         allowed = self.election.is_voter and required_level(change) <= self.ledger.cluster.level
-        if allowed and len(self.asks.pending) < ASKS_MAX // 2:  # else a later read reports it
+        # If the report is dropped here, a later read of these sectors repeats it.
+        if allowed and len(self.asks.pending) < ASKS_MAX // 2:
             self.asks.own(change, lambda *_: None)
 
     # --- resync -------------------------------------------------------------------------
@@ -562,14 +553,14 @@ class Node:
             self.holds.on_hold(sender, msg)
 
     def _moves_alone(self, life: Life) -> bool:
-        """Whether this life moves holds only while no other does (unless it said: yes)."""
+        """Return whether `life` must move suspended ranges in turn. Assume so until it reports."""
         if life == self.me:
             return self._serial_holds
         report = self.membership.reports.get(life)
         return report is None or report.serial_holds
 
     def on_held(self, ev: Held) -> None:
-        """A node whose md hangs tells so, holds what it holds, and has itself fenced."""
+        """Pass the result on, unless md is hung. A hung node falls silent so that it is fenced."""
         if not ev.hung:
             self.holds.on_held(ev)
             return
@@ -603,7 +594,7 @@ class Node:
         self.membership.peer_down(ev.node)
         self.rounds.on_peer_down(ev.node)
 
-    # --- files and people ---------------------------------------------------------------
+    # --- configuration, clients and shutdown --------------------------------------------
 
     def _take_lines(self, lines: tuple[Line, ...], digest: str) -> None:
         self.lines, self.lines_digest = lines, digest
@@ -621,7 +612,7 @@ class Node:
         self.writer.tend()
 
     def _above_level(self, proposal: str, changes: tuple[Change, ...]) -> bool:
-        """Refuses here, since an older writer could not even read the proposal."""
+        """Refuse changes above the feature level here, as an older writer cannot decode them."""
         if why := self.upgrade.refusal(changes, self.ledger.cluster):
             self.env.emit(Answer(proposal, "refused", why))
         return bool(why)
@@ -648,7 +639,7 @@ class Node:
         self.deferred_fences.on_waits(ev)
 
     def on_fence_acked(self, ev: FenceAcked) -> None:
-        """It is true of the lives known here now, not of one that comes before the word does."""
+        """Confirm fencing for the incarnations known now, so that a later one is not affected."""
         writer = self.known_writer()
         for life in sorted(self.membership.lives_of(ev.node)):
             if self.election.is_writer:
@@ -657,7 +648,7 @@ class Node:
                 self.env.send(writer, Vouch(self.ledger.term, life))
 
     def on_persist_failed(self, ev: PersistFailed) -> None:
-        """Without memory there is no promise: no vote, no acknowledgement, no writer here."""
+        """Stop voting, campaigning and leading, because this node cannot persist its state."""
         why = f"cannot write the state directory of {self.env.name}: {ev.why}"
         self.election.broken = self.membership.trouble = why
         self.env.notify("state_directory_failed", why=ev.why)
@@ -682,17 +673,17 @@ class Node:
         return slot.stay if slot is not None and not slot.dirty else 0
 
     def _be_still(self) -> bool:
-        """Nothing may be copied, or written through the gate, by what runs on without us."""
+        """Step down for a shutdown, and return whether all gated writes and syncs have ended."""
         self.election.broken = STOPS
         if self.election.is_writer:
             self.election.stand_down(STOPS)
         return not self.gated
 
-    # --- for people and checkers --------------------------------------------------------
+    # --- status -------------------------------------------------------------------------
 
     @property
     def is_writing(self) -> bool:
-        """Whether a write that has passed this node's gate may still land."""
+        """Whether a write that has passed this node's write gate may still land."""
         return bool(self.gated) or self.env.has_metadata_write()
 
     @property
@@ -701,10 +692,9 @@ class Node:
         return "spectator" if spectator else str(self.election.role)
 
     def view(self) -> NodeView:
-        """A snapshot of what this node knows."""
         return view_of(self)
 
 
 def _rejects_writer(msg: Message) -> bool:
-    """A node with a newer term, even one without a vote, can follow only a writer of that term."""
+    """Return whether `msg`, given a higher term, shows that its sender rejects this writer."""
     return isinstance(msg, BeatAck)

@@ -1,4 +1,4 @@
-"""Sets of sectors, as sorted ranges [lo, hi) that do not touch. Pure."""
+"""Sets of sectors, stored as sorted half-open ranges that neither overlap nor touch."""
 
 from collections.abc import Iterable
 from itertools import pairwise
@@ -8,7 +8,7 @@ Ranges = tuple[Range, ...]
 
 
 def union(*sets: Iterable[Range]) -> Ranges:
-    """The ranges may be in any order, and may overlap or be empty."""
+    """Merge ranges into a set. The input may be unsorted, overlapping or empty."""
     merged: list[Range] = []
     for lo, hi in sorted(one for ranges in sets for one in ranges if one[0] < one[1]):
         if merged and lo <= merged[-1][1]:
@@ -39,6 +39,6 @@ def total(ranges: Ranges) -> int:
 
 
 def coarsened(ranges: Ranges, count: int) -> Ranges:
-    """At most `count` ranges that cover these: the smallest gaps are filled."""
+    """Return at most `count` ranges that cover `ranges`, by filling the smallest gaps."""
     gaps = sorted(((a[1], b[0]) for a, b in pairwise(ranges)), key=lambda gap: gap[1] - gap[0])
     return union(ranges, gaps[: max(len(ranges) - count, 0)])

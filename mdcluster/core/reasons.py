@@ -1,7 +1,7 @@
-"""Reason codes: what a program may branch on when a request is refused.
+"""Reason codes, which let programs tell refusals apart.
 
 Messages are for people and may be reworded in any release. Codes are only ever added, and travel
-as plain strings, so that a receiver can pass on one that it does not know.
+as plain strings, so that a receiver can pass on a code that it does not know.
 """
 
 from enum import StrEnum
@@ -34,9 +34,9 @@ class Code(StrEnum):
 
 
 class Reason(str):
-    """A message, "cause; hint", that carries its code and cures wherever a string is accepted.
+    """A refusal text of the form "cause; hint" that also carries a reason code and cures.
 
-    String operations return a plain `str`: use `prefixed` to add context and keep the code.
+    String operations return a plain `str`. Use `prefixed` to add context and keep the code.
     """
 
     code: str
@@ -45,7 +45,7 @@ class Reason(str):
     cures: tuple[Cure, ...]
 
     def __new__(cls, code: str, cause: str, hint: str = "", cures: tuple[Cure, ...] = ()) -> Self:
-        """cures: if neither text is a `Hint`."""
+        """`cures` defaults to the cures of `cause` and `hint`, which may be `Hint` strings."""
         self = super().__new__(cls, f"{cause}; {hint}" if hint else cause)
         self.code, self.cause, self.hint = str(code), str(cause), hint
         self.cures = cures or (*cures_of(cause), *cures_of(hint))
@@ -56,7 +56,7 @@ class Reason(str):
 
 
 def reason_of(text: str, default: Code = Code.FAILED) -> Reason:
-    """The message with its own code, or with `default` if it has none."""
+    """Return `text` as a `Reason`, with the code `default` if it has no code yet."""
     return text if isinstance(text, Reason) else Reason(default, text)
 
 

@@ -1,4 +1,4 @@
-"""Which members the writer reserves, and on which of them a node must be preempted."""
+"""The choice of members to reserve, and of members on which to preempt a node that is fenced."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -15,30 +15,31 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Targets:
-    """required: the node may be using them. optional: it may have registered for a join that is
-    not committed. obstacle: why nothing may be reserved now. sources: see `stages`. deferred:
-    failed members on which it is preempted later (leader/deferred_fences.py)."""
+    """The members on which a node's reservation key must be preempted to fence the node."""
 
-    required: tuple[DeviceId, ...] = ()
-    optional: tuple[DeviceId, ...] = ()
-    obstacle: str = ""
-    sources: frozenset[DeviceId] = frozenset()
-    deferred: tuple[DeviceId, ...] = ()
-    arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members of each
+    required: tuple[DeviceId, ...] = ()  # members that the node may be using
+    optional: tuple[DeviceId, ...] = ()  # members where it may have registered in order to join
+    obstacle: str = ""  # why no member may be reserved now
+    sources: frozenset[DeviceId] = frozenset()  # resync sources, which are preempted last
+    deferred: tuple[DeviceId, ...] = ()  # failed members on which the node is preempted later
+    arrays: tuple[frozenset[DeviceId], ...] = ()  # the required members, grouped by array
 
     def without(self, failed: Collection[DeviceId]) -> "Targets":
-        """Only the arrays that have none of these members. In the others the node's md could drop
-        a preempted member, and acknowledge writes that only one of these has."""
+        """Return the targets without the arrays that have a member in `failed`.
+
+        In such an array, the node's md could drop a preempted member and then acknowledge writes
+        that only a failed member has.
+        """
         arrays = self.arrays or (frozenset(self.required),)
         spared = frozenset().union(*(one for one in arrays if not one.isdisjoint(failed)))
         return replace(self, required=tuple(d for d in self.required if d not in spared))
 
     @property
     def stages(self) -> tuple[tuple[DeviceId, ...], ...]:
-        """The required members in the order of preemption. Each stage needs the one before.
+        """The required members in the order of preemption. Each stage waits for the previous one.
 
-        A conflict passes the error gate, so the node's md may drop a preempted member and
-        acknowledge writes that only the others have. The resync must copy from those others.
+        A reservation conflict passes the error gate, so the node's md may drop a preempted member
+        and acknowledge writes that only the others have. The resync sources therefore come last.
         """
         first = tuple(device for device in self.required if device not in self.sources)
         last = tuple(device for device in self.required if device in self.sources)
@@ -52,7 +53,8 @@ def to_reserve(node: "Node") -> list[DeviceId]:
 
 
 def to_refresh(node: "Node") -> list[DeviceId]:
-    """The members on which this node may register again: without a lease it may be fenced."""
+    """Return the members to register on again, or [] if this node has lost its I/O lease."""
+    # A node without a lease may have been preempted, and must not undo that.
     states = () if node.membership.holding_all else node.replica.states.values()
     return [m.device for state in states if node.me in state.running for m in state.writable]
 
@@ -65,7 +67,7 @@ def to_preempt(node: "Node", life: Life) -> Targets:
         elif state.running:
             others |= {m.device for m in state.writable}
     if not arrays and others and life in node.ledger.cluster.writers:
-        arrays.append(frozenset(others))  # it is being fenced for its metadata writes
+        arrays.append(frozenset(others))  # a former writer is fenced for its metadata writes
     required = frozenset().union(*arrays)
     committed = (track.committed.state for track in node.commits.tracks.values() if track.committed)
     deferred = {d for s in committed if isinstance(s, ArrayState) for d in deferred_for(s, life)}
@@ -82,25 +84,27 @@ def to_preempt(node: "Node", life: Life) -> Targets:
 
 
 def members_at_risk(node: "Node", state: ArrayState) -> set[DeviceId]:
-    """A node that has missed a member's failure still writes to that member."""
+    """Return the members that a node may write to, even if it has missed a member's failure."""
     applied = node.replica.states.get(state.uuid, state)
     in_use = {m.device for m in (*state.writable, *applied.writable)}
     return in_use | node.replica.possibly_in_use(state)
 
 
 def users_of(node: "Node", device: DeviceId) -> set[NodeId]:
-    """The nodes that a reservation of this member must not lock out."""
+    """Return the nodes that a reservation of this member must not lock out."""
     states = (state for state in _stored(node) if state.member(device))
     return {life.node for s in states for life in s.running if life not in node.membership.fenced}
 
 
 def is_outsiders_failure(node: "Node", sender: Life, msg: Propose) -> bool:
-    """An I/O error of a node that an earlier writer may have fenced. Such a node can have lost
-    its storage session too, and then never sees the reservation conflict."""
+    """Return whether `msg` reports an I/O error of a node that an earlier writer may have fenced.
+
+    Such a node may have lost its storage session too, and then never sees a reservation conflict.
+    """
     if not (node.registers and isinstance(msg.change, FailMember)):
         return False
     state = node.ledger.array(msg.change.array)
-    automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # see Asks.own
+    automatic = msg.proposal.startswith(f"{sender.boot_id}:")  # the ID format of `Asks.own`
     return automatic and state is not None and sender not in state.running
 
 
@@ -114,7 +118,7 @@ def _stored(node: "Node") -> list[ArrayState]:
 
 
 def _obstacle(node: "Node", exempt: frozenset[Life]) -> str:
-    """A reservation would cut off every healthy node that has not registered."""
+    """Return why reserving is unsafe, or ''. It would lock out healthy unregistered nodes."""
     membership = node.membership
     if not (node.election.is_writer and node.election.has_lease):
         return "this node is not the writer"

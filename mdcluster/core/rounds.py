@@ -1,22 +1,21 @@
-"""Rounds: what listed nodes must do locally before a change can be committed.
+"""Prepare and probe rounds, in which nodes act locally before a change is committed.
 
-* claim: a new device is opened by every node that is to use it, which reads back the nonce
-  that the writer wrote to it (clones and wrong paths are found), and by the node where it was
-  named: another disk may have that name on the writer's;
-* open: a node opens the members of an array it is to run, and tells the age of each;
-* reshape: every node that runs the array says whether its md can take another shape now;
-* split: the same question before and after a split, for members that do not answer;
-* unused: before a stop or readonly round, every node says whether the array is open there;
-* stop: every node that runs the array stops it, or says that it is in use;
-* readonly: every node that runs the array admits no more writes to it, or says that it is in use;
-* probe: the other nodes try a member that one node saw failing;
-* erase: the writer takes the superblock off a device that no array has.
+* `CLAIM`: every node that will use a new device reads back the writer's nonce, which exposes clones
+  and wrong paths. So does the node where the user named it, since paths differ between hosts.
+* `OPEN`: a node opens the members of an array that it will run, and reports their commit versions.
+* `RESHAPE`: every node that runs the array checks that its md can reshape it now.
+* `SPLIT`: before and after a split, every node checks that no write is stuck on a member.
+* `UNUSED`: before a `STOP` or `READONLY` round, every node reports whether the array is open.
+* `STOP`: every node that runs the array stops it, or reports that it is in use.
+* `READONLY`: every node that runs the array admits no more writes, or reports that it is in use.
+* `PROBE`: the other nodes test a member that failed on one node.
+* `ERASE`: the writer erases the superblock of a device that is in no array.
 
-Rules of this file: a round waits for its listed lives only, and only until its deadline; a
-life that was fenced is not waited for; a round that fails is abandoned everywhere, and the
-nonces are taken back. A life is not asked to prepare before it has applied a commit that stops the
-array there: it would take the round to mean that the stop was abandoned, and a delayed older commit
-could then restart the array.
+A round waits for its participants until its deadline, but not for fenced incarnations. A failed
+round is abandoned on all nodes, and its nonces are removed.
+
+A node gets no `Prepare` until it has applied any commit that stops the array there. Otherwise it
+would conclude that the stop was abandoned, and a delayed older commit could restart the array.
 """
 
 from collections.abc import Callable
@@ -60,7 +59,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """One life's answer: a problem, or what it found and what it misses."""
+    """One participant's reply: a problem, or the devices that it found and did not find."""
 
     problem: str
     found: tuple[tuple[DeviceId, Stamp], ...] = ()
@@ -81,15 +80,15 @@ class Round:
     claims: tuple[Claim, ...] = ()
     named_on: NodeId | None = None
     replies: dict[Life, Reply] = field(default_factory=dict)
-    projected: Stamp = ZERO  # when it began: commits go on during a dry run's round
+    projected: Stamp = ZERO  # the superblocks' version at the start; commits continue in a dry run
 
 
 Done = Callable[[Round, str], None]
-"""Called once, with '' if everybody answered, else with why the round ended without that."""
+"""A round's callback, called once with '' if all participants replied, or else with the reason."""
 
 
 class Rounds:
-    """The writer's rounds under way, by op (unique for this life)."""
+    """The writer's rounds in progress, indexed by operation number (`op`)."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -99,24 +98,24 @@ class Rounds:
         self.rounds: dict[int, Round] = {}
         self.missed_stop: Callable[[ArrayId, Life], bool] = lambda _array, _life: False
         self.awaits_readonly: Callable[[ArrayId, Life], bool] = lambda _array, _life: False
-        # The latest, oldest first; with its array if it was a read-only round that succeeded.
+        # Abandoned rounds map to None, and ended read-only rounds to their array, oldest first.
         self._abandoned: dict[int, ArrayId | None] = {}
 
     def begin_term(self, term: int) -> None:
-        """Ops carry the term, so that those of two writers are never taken for one another."""
+        """Put `term` into the high bits of operation numbers, so that no two writers share one."""
         self._term = term
         self._op = term << 32
         self._abandoned = {}
 
     def end_term(self) -> None:
-        """Nothing is committed any more: undo what can be undone here."""
+        """Drop all rounds and remove their nonces, since this writer will commit nothing more."""
         for round_ in self.rounds.values():
             if round_.kind is Kind.CLAIM:
                 self._env.emit(DropNonces(round_.op))
         self.rounds = {}
         self._env.timers.cancel_all(TIMER)
 
-    # --- begin ---------------------------------------------------------------------------
+    # --- starting a round ----------------------------------------------------------------
 
     def claim(
         self,
@@ -128,10 +127,10 @@ class Rounds:
         done: Done,
         adopt: AdoptArray | None = None,
     ) -> None:
-        """Write nonces to new devices, then have them found by all these lives.
+        """Write nonces to new devices, and then ask `lives` to find them.
 
-        named_on: whose names the paths are. adopt: what these devices must still be then, plain
-        members that are to be taken in.
+        `named_on` is the node on which the user gave the paths. With `adopt`, the devices must
+        still be the members of the plain array that it describes.
         """
         round_ = self._new(Kind.CLAIM, array, lives, done, self._env.timing.prepare_deadline_ms)
         paths = {m.device: m.path for m in members}
@@ -148,43 +147,42 @@ class Rounds:
         *,
         only_look: bool = False,
     ) -> None:
-        """Have known members opened by these lives. only_look: also by those that left it."""
+        """Ask `lives` to open known members. With `only_look`, nodes that left also answer."""
         round_ = self._new(Kind.OPEN, array, lives, done, self._env.timing.prepare_deadline_ms)
         claims = tuple(Claim(d, "", b"") for d in devices)
         self._ask(round_, Prepare(self._term, round_.op, array, claims, named=only_look))
 
     def reshape(self, array: ArrayId, lives: set[Life], done: Done, size_sectors: int = 0) -> None:
-        """Have these lives say whether the array can take another shape, and that size."""
+        """Ask `lives` whether the array can be reshaped, and the members fit `size_sectors`."""
         round_ = self._new(Kind.RESHAPE, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, (), size_sectors=size_sectors))
 
     def split(self, array: ArrayId, lives: set[Life], done: Done) -> None:
-        """Have these lives confirm that no write is stuck on a member."""
+        """Ask `lives` to confirm that no write is stuck on a member."""
         round_ = self._new(Kind.SPLIT, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, ()))
 
     def check_unused(self, array: ArrayId, lives: set[Life], done: Done) -> None:
-        """Ask these lives whether the array is open, without changing anything."""
+        """Ask `lives` whether the array is open, without changing anything."""
         round_ = self._new(Kind.UNUSED, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, (), check_unused=True))
 
     def stop(self, array: ArrayId, lives: set[Life], done: Done) -> None:
-        """Have the array stopped by these lives."""
         round_ = self._new(Kind.STOP, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, (), stopping=True))
 
     def shut(self, array: ArrayId, lives: set[Life], done: Done) -> None:
-        """Have no more writes to the array admitted by these lives."""
+        """Ask `lives` to admit no more writes to the array."""
         round_ = self._new(Kind.READONLY, array, lives, done, self._env.timing.prepare_deadline_ms)
         self._ask(round_, Prepare(self._term, round_.op, array, (), readonly=True))
 
     def probe(self, array: ArrayId, device: DeviceId, lives: set[Life], done: Done) -> None:
-        """Have a member tried by these lives."""
+        """Ask `lives` to test whether they can still write and read a member."""
         round_ = self._new(Kind.PROBE, array, lives, done, self._env.timing.probe_deadline_ms)
         self._ask(round_, Probe(self._term, round_.op, array, device))
 
     def erase(self, change: EraseDevice, force: bool, me: Life, done: Done) -> None:
-        """Have the writer itself erase a device."""
+        """Erase a device's metadata on the writer itself."""
         array, device, path = change.array, change.device, change.path
         round_ = self._new(Kind.ERASE, array, {me}, done, self._env.timing.prepare_deadline_ms)
         self._env.emit(EraseSuperblock(round_.op, array, device, path, force))
@@ -206,17 +204,18 @@ class Rounds:
         round_.message = message
         for life in sorted(round_.waits_for):
             self._send(round_, life, message)
-        if round_.waits_for:  # else its timer ends it: callers expect no result before they return
+        # The timer ends a round without participants, as `done` must not run before this returns.
+        if round_.waits_for:
             self._check(round_)
 
     def _send(self, round_: Round, life: Life, message: Prepare | Probe) -> None:
         if isinstance(message, Prepare) and self.missed_stop(round_.array, life):
-            return  # the round's timer asks again
+            return  # the round's timer will retry
         if isinstance(message, Prepare) and life.node == round_.named_on:
             message = replace(message, named=True)
         self._env.send(life.node, message)
 
-    # --- answers -------------------------------------------------------------------------
+    # --- replies and timeouts ------------------------------------------------------------
 
     def on_nonces(self, ev: NoncesWritten) -> None:
         round_ = self.rounds.get(ev.op)
@@ -248,15 +247,15 @@ class Rounds:
             self._check(round_)
         elif op in self._abandoned:
             array = self._abandoned[op]
-            # It would admit writes again just before it applies the commit.
+            # `Abandon` would make a node admit writes just before it applies the read-only commit.
             if array is None or not self.awaits_readonly(array, sender):
-                self._env.send(sender.node, Abandon(self._term, op))  # the first one got lost
+                self._env.send(sender.node, Abandon(self._term, op))  # in case the first was lost
 
     def on_fenced(self, life: Life) -> None:
         self._skip(life, list(self.rounds.values()))
 
     def skip_in_probes(self, life: Life) -> None:
-        """It is being fenced, and blocked writes wait for the probe."""
+        """Stop waiting for a node that is being fenced, since blocked writes wait for probes."""
         self._skip(life, [one for one in self.rounds.values() if one.kind is Kind.PROBE])
 
     def _skip(self, life: Life, rounds: list[Round]) -> None:
@@ -267,13 +266,13 @@ class Rounds:
                     self._check(round_)
 
     def on_peer_down(self, node: NodeId) -> None:
-        """Its connection has closed: what it alone would join, it can join when it is back."""
+        """End the `OPEN` rounds that only this node takes part in. It can join when it is back."""
         for round_ in list(self.rounds.values()):
             if round_.kind is Kind.OPEN and {life.node for life in round_.waits_for} == {node}:
                 self._end(round_, f"node {self._env.name_of(node)} disconnected")
 
     def on_timer(self, op: int) -> None:
-        """Ask again, with backoff; at the deadline what is not complete is abandoned."""
+        """Resend the request with backoff, or end the round if its deadline has passed."""
         round_ = self.rounds.get(op)
         if round_ is None:
             return
@@ -302,11 +301,11 @@ class Rounds:
         del self.rounds[round_.op]
         self._env.timers.cancel((TIMER, str(round_.op)))
         if round_.kind is Kind.READONLY:
-            self._note_over(round_.op, round_.array)  # who asks much later has missed its outcome
+            self._note_over(round_.op, round_.array)  # a much later reply will get an `Abandon`
         round_.done(round_, why)
 
     def awaited(self, array: str) -> list[str]:
-        """Names of the nodes that have not answered in rounds of this array."""
+        """Return the names of the nodes that have not replied in this array's rounds."""
         lives = {
             life
             for round_ in self.rounds.values()
@@ -316,7 +315,7 @@ class Rounds:
         return sorted(self._env.name_of(life.node) for life in lives)
 
     def give_way(self, array: ArrayId) -> None:
-        """A failure is to be committed: a node that wants to join this array can wait."""
+        """End the array's `OPEN` and `SPLIT` rounds, so that a member failure commits first."""
         for round_ in list(self.rounds.values()):
             if round_.array == array and round_.kind in (Kind.OPEN, Kind.SPLIT):
                 self._end(round_, "interrupted by a member failure")
@@ -327,7 +326,7 @@ class Rounds:
             del self._abandoned[next(iter(self._abandoned))]
 
     def abandon(self, round_: Round) -> None:
-        """What the round prepared will not be committed."""
+        """Undo the round's preparations on all nodes, because its change will not be committed."""
         self._note_over(round_.op)
         if round_.kind is Kind.CLAIM:
             self._env.emit(DropNonces(round_.op))

@@ -1,4 +1,4 @@
-"""Where each event, message and timer of a node goes: tables, nothing else."""
+"""Dispatch tables for a node's events, messages and timers."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -90,7 +90,6 @@ if TYPE_CHECKING:
 
 
 def event_handlers(node: "Node") -> dict[type, Callable[[Any], None]]:
-    """By kind of event."""
     return {
         Tick: node.on_tick,
         Received: node.on_received,
@@ -139,7 +138,7 @@ def event_handlers(node: "Node") -> dict[type, Callable[[Any], None]]:
 
 
 def message_handlers(node: "Node") -> dict[type, Callable[[Life, Any], None]]:
-    """By kind of message; whether its sender may say it was looked at before."""
+    """Return the handler of each message type. `Node` checks the sender and term beforehand."""
     return {
         PreVote: node.election.on_pre_vote,
         PreVoteReply: node.election.on_pre_vote_reply,
@@ -173,14 +172,14 @@ def message_handlers(node: "Node") -> dict[type, Callable[[Life, Any], None]]:
 
 
 def timer_handlers(node: "Node") -> dict[str, Callable[[TimerKey], None]]:
-    """By the owner of the timer, the first part of its key."""
+    """Return the timer handlers, indexed by the first element of the timer's key."""
     return {
         election.TIMER: lambda _: node.election.on_timer(),
         "lease": lambda _: node.election.on_lease_timer(),
         witness.TIMER: lambda _: node.witness.on_timer(),
         "beat": node.writer.on_beat_timer,
-        "io": lambda _: None,  # looked at after every step
-        "silence": lambda _: None,  # so are the reads to be pinned
+        "io": lambda _: None,  # only causes a step, after which the I/O lease is checked
+        "silence": lambda _: None,  # only causes a step, after which reads are pinned if needed
         "fence": lambda k: node.membership.on_fence_timer(Life(NodeId(k[1]), k[2])),
         "commit": lambda k: node.commits.on_timer(k[1]),
         commits.PROJECT_TIMER: lambda k: node.commits.on_project_timer(k[1]),

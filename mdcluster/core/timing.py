@@ -1,17 +1,16 @@
-"""Every time span of a cluster, and the proof that together they are safe.
+"""The cluster's timeouts, and the inequalities that make them safe.
 
-Rules of this file: no clock is read here; a span is a whole number of milliseconds; every
-inequality the protocol leans on is one row of :data:`RULES`, with its reason; a cluster whose
-timings break one row does not start.
+Every inequality that the protocol relies on is a row of `RULES`, with its reason. A daemon does not
+start with timings that break a rule. All spans are whole milliseconds.
 
-Model. Each clock that takes part (a node's CLOCK_BOOTTIME, a watchdog's, a device's timer)
-runs at a rate within ``1 ± drift_ppm / 10^6`` of true time; nothing else is assumed of clocks:
-no common origin, no bound on the delay of a message. So, on any one clock:
+The only assumption about clocks (a node's CLOCK_BOOTTIME, a watchdog, a device's timer) is that
+each runs within `drift_ppm` of the true rate. They share no origin, and messages may be delayed
+without limit. Therefore:
 
-* whoever must *stop* in time counts ``shrink(span)``: at most ``span`` of true time;
-* whoever must *wait* long enough counts ``stretch(span)``: at least ``span`` of true time.
+* A node that must *stop* in time counts `shrink(span)`, which is at most `span` of true time.
+* A node that must *wait* long enough counts `stretch(span)`, which is at least `span` of true time.
 
-The layout follows the proof in sanlock's ``timeouts.h``; TIMEOUTS.md tells it in prose.
+The layout follows the proof in sanlock's `timeouts.h`. docs/reference/TIMEOUTS.md has it in prose.
 """
 
 import hashlib
@@ -20,13 +19,13 @@ from dataclasses import dataclass, fields, replace
 
 PPM = 1_000_000
 CLOCK_TICK_MS = 1
-"""Clocks are read in whole milliseconds: a span may look this much longer than it was."""
+"""Clocks are read in whole milliseconds, so a span may seem this much longer than it was."""
 
 SPREAD_MIN_MS = 100
-"""Least spread of the election time-outs: a vote round on a LAN, with the fsync of a promise."""
+"""The smallest range of election timeouts. It covers a vote round on a LAN, with its fsync."""
 
 WATCHDOG_PERIODS = 3
-"""Watchdog periods that may pass from the last feed within the lease to the reset."""
+"""How many watchdog periods may pass between the last feed within the lease and the reset."""
 
 FEED_MAX_MS = 500
 """Frequent feeding leaves a paused daemon nearly the whole watchdog timeout to recover in."""
@@ -37,11 +36,10 @@ WATCHDOG_STEP_MS = 1000
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """The timings of a cluster, in milliseconds (``drift_ppm`` in parts per million).
+    """The timings of a cluster, in milliseconds (`drift_ppm` is in parts per million).
 
-    All nodes of a cluster use the same values; joint_timing.py says how they change.
-    The values are checked by :func:`violations`, not on construction, so that all that is
-    wrong with a set can be told at once.
+    All nodes use the same values, and `joint_timing.py` explains how they change. `violations`
+    checks them instead of the constructor, so that all errors can be reported together.
     """
 
     heartbeat_ms: int = 250
@@ -67,64 +65,63 @@ class Timing:
     fence_delay_ms: int = 6500
 
     def shrink(self, span_ms: int) -> int:
-        """What a clock may count (ms) so that no more than ``span_ms`` truly pass."""
+        """Return a clock reading within which at most `span_ms` of true time passes."""
         return span_ms * (PPM - self.drift_ppm) // PPM
 
     def stretch(self, span_ms: int) -> int:
-        """What a clock must count (ms) so that no less than ``span_ms`` truly pass."""
+        """Return how long a clock must count for at least `span_ms` of true time to pass."""
         return -(-span_ms * (PPM + self.drift_ppm) // PPM) + CLOCK_TICK_MS
 
     def outlast(self, span_ms: int) -> int:
-        """What a clock must count (ms) so that any other clock has counted ``span_ms``."""
+        """Return how long a clock must count until any other clock has counted `span_ms`."""
         return -(-span_ms * (PPM + self.drift_ppm) // (PPM - self.drift_ppm)) + CLOCK_TICK_MS
 
     def truly_at_most(self, span_ms: int) -> int:
-        """The true time (ms, rounded up) in which the slowest clock counts ``span_ms``."""
+        """Return the true time, rounded up, in which the slowest clock counts `span_ms`."""
         return -(-span_ms * PPM // (PPM - self.drift_ppm))
 
     def truly_at_least(self, span_ms: int) -> int:
-        """The true time (ms, rounded down) in which the fastest clock counts ``span_ms``."""
+        """Return the true time, rounded down, in which the fastest clock counts `span_ms`."""
         return (span_ms - CLOCK_TICK_MS) * PPM // (PPM + self.drift_ppm)
 
     @property
     def lease_usable_ms(self) -> int:
-        """How long the writer's gate may stay open, from the *send time* of a round a quorum
-        acknowledged, by the writer's clock. Shut it at this very millisecond (``now < end``)."""
+        """How long the write gate may stay open after the writer *sent* a heartbeat that a quorum
+        acknowledged. The gate must already be closed at the end of this span."""
         return self.shrink(self.lease_ms)
 
     @property
     def sticky_ms(self) -> int:
-        """How long a voter refuses everybody else after it heard the writer, by its clock."""
+        """How long a voter refuses candidates after it heard the writer, on the voter's clock."""
         return self.stretch(self.lease_ms)
 
     @property
     def witness_lease_ms(self) -> int:
-        """The long lease on a witness whose vote is needed: it outlasts a path failover."""
+        """The length of a long lease on the witness, which outlasts a storage path failover."""
         return self.write_deadline_ms + 2 * self.lease_ms
 
     @property
     def withhold_ms(self) -> int:
-        """How long a starting or newly admitted voter withholds its vote, by its clock.
+        """How long a starting or newly admitted voter withholds its vote, on its own clock.
 
-        See :func:`withhold_after` for a node whose timings may have changed since its last life.
+        Use `withhold_after` if the timings may have changed since the node last ran.
         """
         return self.stretch(self.lease_ms)
 
     @property
     def io_lease_usable_ms(self) -> int:
-        """How long a node may serve I/O, from the *send time* of its own answered request."""
+        """How long a node may serve I/O after it *sent* a lease request that was granted."""
         return self.shrink(self.io_lease_ms)
 
     @property
     def watchdog_fence_ms(self) -> int | None:
-        """When a silent node is fenced by its watchdog, or None if there is no watchdog.
+        """How long until a silent node counts as fenced by its watchdog; None without a watchdog.
 
-        Counted by the writer from the last request of the node that it may have granted, or
-        from its own election. The watchdog counts three times: a node frozen between its check
-        and the feed that follows feeds once more, up to one watchdog period late; the kernel
-        itself feeds once more when the process ends and its device is closed
-        (watchdog_release in drivers/watchdog/watchdog_dev.c), up to one more period later; the
-        last period ends in the reset. docs/adr/0010.
+        The writer counts from the node's last request that it may have granted, or from its own
+        election. Three watchdog periods can pass (docs/adr/0010). A node that freezes between its
+        lease check and the feed can feed up to one period late. Up to one period after that, the
+        process may exit, and the kernel feeds again as it closes the device (`watchdog_release` in
+        drivers/watchdog/watchdog_dev.c). The third period ends in the reset.
         """
         if self.watchdog_ms == 0:
             return None
@@ -133,18 +130,17 @@ class Timing:
 
     @property
     def watchdog_reset_ms(self) -> int:
-        """As `watchdog_fence_ms`, until the reset: the host's last writes may land later."""
+        """How long until the watchdog has reset a silent host. Its last writes may land later."""
         return self.outlast(self.io_lease_ms + self.grace_ms + WATCHDOG_PERIODS * self.watchdog_ms)
 
     @property
     def watchdog_feed_ms(self) -> int:
-        """From one feed of the watchdog to the next."""
+        """The interval between two feeds of the watchdog."""
         return min(self.watchdog_ms // 4, FEED_MAX_MS)
 
     @property
     def landed_ms(self) -> int:
-        """When nothing can land any more of what a host sent to a device, by any clock, counted
-        from when the host is known to have stopped."""
+        """How long a stopped host's writes may still reach a disk, on any clock."""
         return self.outlast(self.device_timeout_ms)
 
 
@@ -170,7 +166,7 @@ LEVEL_2_DEFAULTS = {
     "checkpoint_ms": 1000,
     "hold_target_ms": 100,
 }
-"""The timings that feature level 2 knows, with its defaults. HELLO depends on them: never edit."""
+"""The timings of feature level 2, with its defaults. HELLO depends on them, so never edit them."""
 
 _MINUTE_MS = 60_000
 _LIMITS: dict[str, tuple[int, int]] = {
@@ -187,16 +183,16 @@ _LIMITS_ELSE = (1, 60 * _MINUTE_MS)
 
 
 def limits(field: str) -> tuple[int, int]:
-    """Least and greatest value of one field of :class:`Timing`, in its unit, inclusive."""
+    """Return the lowest and highest allowed value of a `Timing` field."""
     return _LIMITS.get(field, _LIMITS_ELSE)
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One inequality ``left <= right`` between spans in milliseconds.
+    """One inequality, `left_ms` <= `right_ms`, that safe timings must satisfy.
 
-    ``raises`` and ``lowers`` name the fields whose growth, or reduction, mends it; the
-    inequality is monotone in each, so that the nearest good value can be searched for.
+    Raising a field in `raises`, or lowering a field in `lowers`, fixes a violation. The inequality
+    is monotonic in each of these fields, so a binary search finds the nearest good value.
     """
 
     name: str
@@ -210,13 +206,13 @@ class Rule:
     of_watchdog: bool = False
 
     def holds(self, timing: Timing) -> bool:
-        """Whether the inequality holds; one about the watchdog does if there is none."""
+        """Return whether the rule is satisfied. Watchdog rules always are without a watchdog."""
         if self.of_watchdog and timing.watchdog_ms == 0:
             return True
         return self.left_ms(timing) <= self.right_ms(timing)
 
     def stated(self, timing: Timing) -> str:
-        """The inequality with its numbers, e.g. ``3 x heartbeat_ms = 360 <= lease_ms = 500``."""
+        """Return the inequality as text, such as `3 x heartbeat_ms = 360 <= lease_ms = 500`."""
         return (
             f"{self.left_text} = {self.left_ms(timing)} <= "
             f"{self.right_text} = {self.right_ms(timing)}"
@@ -224,7 +220,7 @@ class Rule:
 
 
 def _round_deadline(field: str, what: str) -> Rule:
-    """A round that waits for all listed nodes gives up only after a silent one was evicted."""
+    """Return the rule that the deadline in `field` must outlast the eviction of a silent node."""
     return Rule(
         f"{field.removesuffix('_ms')} outlasts eviction",
         "evict_ms on any clock",
@@ -434,9 +430,9 @@ RULES: tuple[Rule, ...] = (
 
 
 def violations(timing: Timing) -> list[str]:
-    """What is wrong with a set of timings and what to change to what; empty if it is safe."""
+    """Return a message with a suggested fix for each broken rule; [] if the timings are safe."""
     found = _out_of_limits(timing)
-    if found:  # the inequalities say nothing useful about spans that cannot be
+    if found:  # the inequalities are meaningless for out-of-range values
         return found
     return [
         f"{rule.name}: {rule.stated(timing)} does not hold; {_mend_text(rule, timing)}. {rule.why}"
@@ -446,7 +442,7 @@ def violations(timing: Timing) -> list[str]:
 
 
 def proof(timing: Timing) -> list[str]:
-    """The whole argument with the numbers of this set, one line a step (for people)."""
+    """Return the safety argument for these timings as readable text, one line per step."""
     low, high = limits("drift_ppm")
     if not low <= timing.drift_ppm <= high:
         return _out_of_limits(timing)
@@ -480,30 +476,30 @@ def proof(timing: Timing) -> list[str]:
 
 
 def digest(timing: Timing) -> str:
-    """64 hexadecimal digits that differ if any timing of level 2 does; compared in HELLO."""
+    """Return a SHA-256 hash of the timings of feature level 2, which peers compare in HELLO."""
     text = "".join(f"{name}={getattr(timing, name)}\n" for name in LEVEL_2_DEFAULTS)
     return hashlib.sha256(f"mdcluster timing 1\n{text}".encode()).hexdigest()
 
 
 def withhold_after(timing: Timing, lease_before_ms: int) -> int:
-    """How long (ms) a starting voter withholds its vote if its last life had another lease.
+    """Return how long a starting voter withholds its vote, given the lease before its restart.
 
-    The lease it may have acknowledged and forgotten is that of its *last* life: with lease_ms
-    shortened from 5000 to 500 and two of three nodes restarted, ``withhold_ms`` of the new
-    set would elect a writer while the third one's gate is open by the old set.
+    The voter may have acknowledged a lease under the *old* timings. Suppose that `lease_ms` drops
+    from 5000 to 500 and two of three nodes restart. With the new `withhold_ms`, they would elect a
+    writer while the third node's write gate is still open under the old lease.
     """
     return timing.stretch(max(timing.lease_ms, lease_before_ms))
 
 
 def mends(rule: Rule, timing: Timing) -> list[tuple[str, int]]:
-    """Single changes ``(field, nearest value)`` each of which makes a broken rule hold."""
+    """Return (field, nearest value) pairs, each of which alone would fix the broken rule."""
     changes = [(name, _nearest(rule, timing, name, limits(name)[1])) for name in rule.raises]
     changes += [(name, _nearest(rule, timing, name, limits(name)[0])) for name in rule.lowers]
     return [(name, value) for name, value in changes if value is not None]
 
 
 def _nearest(rule: Rule, timing: Timing, name: str, far: int) -> int | None:
-    """The value of a field between now and ``far``, nearest to now, with which a rule holds."""
+    """Return the nearest value of field `name`, towards `far`, that satisfies the rule, or None."""
     bad, good = int(getattr(timing, name)), far
     if rule.name == "watchdog in whole seconds":
         step_ms = bad // WATCHDOG_STEP_MS * WATCHDOG_STEP_MS

@@ -42,7 +42,7 @@ def level_refusal(
     cluster: ClusterState,
     behind: Callable[[int], list[str]] = lambda _: [],
 ) -> str:
-    """See `Upgrade.refusal`. behind: the names of the nodes that do not support a level."""
+    """Return why the feature level forbids `changes`, or ''. `behind` names the outdated nodes."""
     if cluster.level >= LEVEL or not cluster.uuid:
         return ""
     level = required_level(tuple(x for x in changes if not isinstance(x, Reconfigure)))
@@ -55,24 +55,24 @@ def level_refusal(
 
 
 class Upgrade:
-    """The versions and settings of the nodes, as one node knows them."""
+    """One node's view of the program versions, feature levels and timings of all nodes."""
 
     def __init__(self, node: "Node", configured: Timing, version: str, *, reset: bool) -> None:
-        """reset: ignore the committed timings until they equal the configured ones."""
+        """`reset` ignores the committed timings until they equal the configured timings."""
         self._node = node
         self._env = node.env
-        self._local = node.env.timing  # in force as long as the cluster has committed none
+        self._local = node.env.timing  # these timings apply until the cluster commits its own
         self._configured = values_of(configured)
         self._version = version
         self.resetting = reset
         self.levels: dict[NodeId, int] = {node.me.node: LEVEL}
         self.profiles: dict[NodeId, Profile] = {node.me.node: self._profile()}
-        self._expired_ms: int | None = None  # when the leases from before joint timings are over
-        self._stored: tuple[object, ...] = ()  # term and timings of the cluster entry
-        self._changed_at = ZERO  # the first entry that had them
+        self._expired_ms: int | None = None  # when all leases from before the joint timings end
+        self._stored: tuple[object, ...] = ()  # the term and timings of the cluster entry
+        self._changed_at = ZERO  # the version of the first cluster entry that matched `_stored`
         self._follow()
 
-    # --- every node -----------------------------------------------------------------------
+    # --- on every node --------------------------------------------------------------------
 
     def on_peer_up(self, ev: PeerUp) -> None:
         self.levels[ev.life.node] = ev.level
@@ -97,12 +97,12 @@ class Upgrade:
         self._announce_again()
 
     def _announce_again(self) -> None:
-        """A lost message must not stall a change of timings."""
+        """Schedule another `Profile` while its timings are not in force, in case it gets lost."""
         if self._node.ledger.cluster.timing not in ((), self._configured):
             self._env.after((TIMER,), self._env.timing.retry_max_ms)
 
     def on_cluster(self) -> None:
-        """A newer cluster entry was stored."""
+        """Follow the timings of a newly stored cluster entry."""
         election, before = self._node.election, self._env.timing
         granted_ms = election.lease_until_ms
         cluster, stamp = self._node.ledger.cluster, self._node.ledger.stamp(CLUSTER_KEY)
@@ -110,7 +110,7 @@ class Upgrade:
             self._stored, self._changed_at, self._expired_ms = stored, stamp, None
         self._follow()
         if self._env.timing != before and election.is_writer:
-            # Else a shorter lease could be over before the first of the faster heartbeats.
+            # Keep the granted lease, since a shorter lease could end before the next heartbeat.
             election.lease_floor_ms = granted_ms
             self._env.after(("beat",), 0)
 
@@ -128,17 +128,17 @@ class Upgrade:
 
     @property
     def base_timing(self) -> Timing:
-        """The timings that a peer needs which has no committed ones."""
+        """The committed timings, ignoring any change in progress. A new peer must match them."""
         return with_values(self._local, () if self.resetting else self._node.ledger.cluster.timing)
 
     def _participants(self) -> dict[NodeId, str]:
-        """The nodes whose leases matter, with their names: voters, and those that run an array."""
+        """Return the nodes whose leases matter, with their names: voters and nodes with arrays."""
         ledger = self._node.ledger
         runners = {life.node: self._env.name_of(life.node) for life in ledger.runners}
         return runners | {v.node: v.name for v in ledger.cluster.voters if v.node is not None}
 
     def behind(self, level: int) -> list[str]:
-        """Names of the nodes that do not support a level, or are not connected."""
+        """Return the names of the nodes that do not support `level` or are not connected."""
         node = self._node
         present = {n: self._env.name_of(n) for n in (*node.membership.up, node.me.node)}
         names = {name for n, name in present.items() if self.levels[n] < level}
@@ -147,11 +147,11 @@ class Upgrade:
         return sorted(names)
 
     def refusal(self, changes: tuple[Change, ...], cluster: ClusterState) -> str:
-        """Why the feature level of `cluster` does not allow these changes; '' if it does."""
+        """Return why the feature level of `cluster` forbids these changes, or ''."""
         return level_refusal(changes, cluster, self.behind)
 
     def _disagreeing(self) -> list[str]:
-        """Names of the nodes that are not known to have this node's timings in their files."""
+        """Return the names of the nodes that are not known to have this node's timing settings."""
         agree = {n for n, profile in self.profiles.items() if profile.timing == self._configured}
         agree &= {*self._node.membership.up, self._env.me.node}
         return sorted(name for n, name in self._participants().items() if n not in agree)
@@ -172,10 +172,10 @@ class Upgrade:
         text += f"; waiting for {', '.join(names)}" if names else ""
         return [Wait(CLUSTER_KEY, Cause.TIMING, text, tuple(names), ends)]
 
-    # --- the writer -----------------------------------------------------------------------
+    # --- on the writer --------------------------------------------------------------------
 
     def bootstrap(self, entry: Entry) -> Entry:
-        """A new cluster starts at the highest level that its founders share."""
+        """Give the first cluster entry the highest feature level that all known nodes support."""
         level = min(self.levels.values())
         if level == FIRST_LEVEL or not isinstance(entry.state, ClusterState):
             return entry
@@ -212,7 +212,7 @@ class Upgrade:
         return all(self.has_stored(node) for node in sorted(self._participants()))
 
     def has_stored(self, node: NodeId) -> bool:
-        """Whether a node has acknowledged the committed timings. Reminds it if not."""
+        """Return whether `node` has acknowledged the committed timings, and resend them if not."""
         commits = self._node.commits
         track = commits.tracks[CLUSTER_KEY]
         stored = node in track.held_by or any(

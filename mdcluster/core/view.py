@@ -1,4 +1,4 @@
-"""What people and checkers may see of a node: one frozen snapshot."""
+"""A read-only snapshot of a node's state, for status reports and the simulator's checks."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """What this node knows, for people and for checkers. Costs nothing unless asked for."""
+    """The state of one node at one moment. It is built only on request."""
 
     me: Life
     name: str
-    role: str  # follower, pre-candidate, candidate, writer, spectator
+    role: str  # 'follower', 'pre-candidate', 'candidate', 'writer' or 'spectator'
     term: int
     writer: NodeId | None
     ready: bool
@@ -34,27 +34,27 @@ class NodeView:
     io_lease_until_ms: int
     holding_all: bool
     cluster: ClusterState
-    entries: tuple[Entry, ...]  # as persisted here
+    entries: tuple[Entry, ...]  # the stored entries, which may not be committed yet
     applied: tuple[tuple[str, Stamp], ...]
     released: tuple[tuple[str, Stamp], ...]
-    states: tuple[ArrayState, ...]  # as applied here; without those that this node is leaving
+    states: tuple[ArrayState, ...]  # the applied states, except of arrays that the node is leaving
     suspects: frozenset[NodeId]
     fenced: tuple[Life, ...]
-    passes: tuple[tuple[ArrayId, int, int], ...]  # array, complete, end (the writer's)
+    passes: tuple[tuple[ArrayId, int, int], ...]  # each sync's array, position and end; writer only
     waiting: tuple[Wait, ...]
     names: tuple[tuple[NodeId, str], ...]
     up: frozenset[NodeId]
-    levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each supports
+    levels: tuple[tuple[NodeId, int], ...] = ()  # the highest feature level that each node supports
     versions: tuple[tuple[NodeId, str], ...] = ()
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
-    witness_usable: bool = False  # its vote counts for the side that this node is on
+    witness_usable: bool = False  # the witness votes for this node's side of a partition
     witness_warning: str = ""
-    waived: NodeId | None = None  # the peer of --continue-without
-    silent: frozenset[Life] = frozenset()  # listed, but not known to serve their arrays
+    waived: NodeId | None = None  # the peer that --continue-without has declared dead
+    silent: frozenset[Life] = frozenset()  # incarnations that may not be serving their arrays
 
 
 def view_of(node: "Node", *, with_waits: bool = True) -> NodeView:
-    """Taken between two steps. The waits cost time in proportion to arrays times nodes."""
+    """Take a snapshot between two steps. Collecting the waits costs O(arrays * nodes)."""
     ledger, replica, election = node.ledger, node.replica, node.election
     membership = node.membership
     return NodeView(

@@ -1,6 +1,7 @@
-"""A vote with many entries travels in parts, and counts only once all of them have arrived.
+"""Splitting and reassembly of votes that are too large for one message.
 
-Parts of a repeated vote may mix: a voter's entries change only once the term has a writer.
+A vote counts only once all its parts have arrived. Parts of a resent vote may be mixed safely,
+because a voter's entries do not change until the term has a writer.
 """
 
 from dataclasses import replace
@@ -9,7 +10,7 @@ from mdcluster.core.messages import Vote
 from mdcluster.core.model import SMALL_ARRAYS_MAX
 
 PART_ENTRIES = SMALL_ARRAYS_MAX + 8
-"""Fits in a message. Above what a cluster has before level 4, whose nodes cannot read parts."""
+"""Entries per part. Clusters below level 4 have fewer, so their nodes never get a split vote."""
 
 
 def split(vote: Vote) -> list[Vote]:

@@ -1,50 +1,51 @@
-"""What does not go on: since it is the core that waits, it is the core that says for what."""
+"""The records that explain why an operation is waiting, for `mdcadm --why`."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 
 
 class Cause(StrEnum):
-    """What is waited for. Programs may tell waits apart by it; texts are for people."""
+    """The kind of a wait. Programs should use this value instead of parsing the text."""
 
-    WRITER = "writer"  # there is none
-    LEASE = "lease"  # this node has no I/O lease
-    REFUSED = "refused"  # two nodes do not let each other in
-    FILES = "clusterips"  # it does not say the same on all nodes
+    WRITER = "writer"  # there is no writer
+    LEASE = "lease"  # a node has no I/O lease, or a spectator has no read lease
+    REFUSED = "refused"  # two nodes refuse to connect to each other
+    FILES = "clusterips"  # clusterips differs between nodes, or lists too many voters
     TIMING = "timing"  # changed timings are not in force yet
-    VOTE = "vote"  # a node has none, as it is not the one that a line was bound to
-    QUORUM = "quorum"  # a commit is not stored by enough voters yet
-    PREPARE = "prepare"  # nodes do what has to be done before a commit
+    VOTE = "vote"  # a node has no vote, because its UUID differs from the recorded UUID
+    QUORUM = "quorum"  # a change is not stored by enough voters yet
+    PREPARE = "prepare"  # a prepare or probe round is in progress
     SUPERBLOCKS = "superblocks"  # a commit is being written to the members
-    APPLY = "apply"  # a listed node has not applied a commit
-    ANSWER = "answer"  # a listed node has not answered the writer of this term
-    FENCING = "fencing"  # a listed node is silent, and not known to be dead
+    APPLY = "apply"  # a node that runs the array has not applied a commit
+    ANSWER = "answer"  # a node that runs the array has not answered the current writer
+    FENCING = "fencing"  # a node is silent, and not known to be dead
     MEMBER = "member"  # a node cannot use a member
     PATH = "path"  # a member's I/O is failing on this node, and its error gate retries it
-    IO_ERROR = "io_error"  # a last copy has refused requests lately
+    IO_ERROR = "io_error"  # a member with the last copy of some data has refused requests lately
     REQUESTS = "requests"  # requests of applications have lately failed or stalled on a node
     SLOW = "slow"  # a member answers much more slowly than it used to, and than its mirrors
-    UNGATED = "ungated"  # a member waits for its error gate
+    UNGATED = "ungated"  # a member has no error gate yet
     FORK = "fork"  # two halves of an array were each used without the other
-    RUNNER = "runner"  # no node runs the array
+    RUNNER = "runner"  # the array is not running on a node where it should
     TWO_OWNERS = "two_owners"  # an exclusive array is active on two nodes, for a migration
-    RELEASE = "release"  # an array is being given back
-    HOLDS = "holds"  # a pass waits for nodes to hold their writes
+    RELEASE = "release"  # an array is being converted to plain md
+    HOLDS = "holds"  # a sync waits for nodes to suspend their writes
     SUSPENDED = "suspended"  # a suspended range has not moved for a long time
-    CHANGE = "change"  # a pass waits for a change that goes first
-    PACE = "pace"  # a pass is kept to its speed limit
-    PASS = "pass"  # a pass does what is not copying
-    RETRY = "retry"  # a pass failed, and is tried again
-    HUNG = "md_hangs"  # md of this host answers no more
-    CATCHING_UP = "catching_up"  # an array that ran before the daemon did
-    UNKNOWN = "unknown"  # an array of ours that no commit known here is about
-    LEAVING = "leaving"  # this host stops its part of an array
-    LEFT = "left"  # this host stays out of an array
+    CHANGE = "change"  # a sync waits for a change that has priority
+    PACE = "pace"  # a sync is throttled to its speed limit
+    PASS = "pass"  # a sync is queued, or is in a step other than copying
+    RETRY = "retry"  # a sync has failed and will be retried
+    HUNG = "md_hangs"  # md on this host no longer responds
+    CATCHING_UP = "catching_up"  # a restarted daemon has not applied an array's latest commit
+    UNKNOWN = "unknown"  # md runs a cluster array for which this node has no entry
+    LEAVING = "leaving"  # this node is stopping an array locally
+    LEFT = "left"  # this node has left an array and stays out of it
     PAUSED = "paused"
     READONLY = "readonly"
-    STATE_DIRECTORY = "state_directory"  # it cannot be written
+    STATE_DIRECTORY = "state_directory"  # a node cannot write its state directory
     UNRELEASED = "unreleased"  # writes wait until all nodes have applied a start or a failure
-    DEGRADED = "degraded"  # these four only among the problems of an array or the cluster
+    # The remaining causes appear only in health reports, never as waits.
+    DEGRADED = "degraded"
     UNREADABLE = "unreadable"
     LINK = "link"
     WITNESS = "witness"
@@ -52,12 +53,11 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """key: UUID of an array or a node, or CLUSTER_KEY. by: who is waited for, names of nodes and
-    UUIDs of devices. ends: completes "this ends when ..."."""
+    """One reason why an operation is waiting."""
 
-    key: str
+    key: str  # the UUID of an array or a node, or `CLUSTER_KEY`
     cause: Cause
     text: str
-    by: tuple[str, ...]
-    ends: str
-    since_ms: int = 0  # for how long, if the core knows
+    by: tuple[str, ...]  # the names of the nodes, and UUIDs of the devices, that are waited for
+    ends: str  # completes the sentence "this ends when ..."
+    since_ms: int = 0  # how long the wait has lasted; 0 if unknown

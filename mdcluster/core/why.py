@@ -1,6 +1,6 @@
-"""What does not go on, who is waited for, and until when: all that `mdcadm --why` prints.
+"""The waits that `mdcadm --why` prints: each operation that is stuck, and how its wait ends.
 
-Nothing is decided here. What only one part of the core knows of, that part says itself (`waiting`).
+This module only reads state. Parts with private state supply their waits through `waiting`.
 """
 
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ PUT_RIGHT = "this problem is fixed"
 
 
 def waits(node: "Node") -> list[Wait]:
-    """Everything, as far as this node knows."""
+    """Return all waits that this node knows of."""
     out = [*waits_of_writer(node), *node.departures.waiting(), *node.membership.waiting()]
     writer, me = node.known_writer(), (node.env.name,)
     by = () if writer is None else (node.env.name_of(writer),)
@@ -66,7 +66,7 @@ def waits(node: "Node") -> list[Wait]:
 
 
 def waits_of_writer(node: "Node") -> list[Wait]:
-    """Changes, arrays and passes; none where this node is not the writer."""
+    """Return the waits of commits, arrays and syncs, which only the writer knows."""
     tracks = node.keeper.unsettled_tracks()
     passes = (pass_.waiting() for pass_ in node.keeper.passes.values())
     return [
@@ -81,12 +81,12 @@ def waits_of_writer(node: "Node") -> list[Wait]:
 
 
 def no_writer(node: "Node") -> Wait:
-    """Why there is no writer."""
+    """Return the wait that explains why there is no writer."""
     return Wait(CLUSTER_KEY, Cause.WRITER, *_no_writer(node))
 
 
 def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
-    """Text, by, ends."""
+    """Return the `text`, `by` and `ends` fields of the wait for a writer."""
     env, cluster = node.env, node.ledger.cluster
     if node.election.broken:
         return (
@@ -100,7 +100,7 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
         if gone := tuple(v.name for v in cluster.voters if v.name not in seen):
             text = f"the first start needs every voter; unreachable: {', '.join(gone)}"
             return text, gone, "all voters are reachable"
-    # As in `is_quorum`: who was never seen does not count, nor who only has a voter's name.
+    # As in `is_quorum`, a voter counts only if it has a recorded UUID and connects with that UUID.
     bound = [v for v in cluster.voters if v.node is not None]
     gone = tuple(v.name for v in bound if v.node not in up)
     there = len(bound) - len(gone)
@@ -120,7 +120,7 @@ def _no_writer(node: "Node") -> tuple[str, tuple[str, ...], str]:
 
 
 def _without_vote(node: "Node") -> Iterator[Wait]:
-    """Nodes that stand where a voter was, with another identity: of a new host, or a lost state."""
+    """Yield a wait for each node with a voter's name but a new UUID, as after a reinstallation."""
     cluster = node.ledger.cluster
     for other in sorted(node.membership.up | {node.env.me.node}):
         name = node.env.name_of(other)
@@ -133,7 +133,7 @@ def _without_vote(node: "Node") -> Iterator[Wait]:
 
 
 def _other_files(node: "Node") -> Iterator[Wait]:
-    """What clusterips proposes is done once enough nodes have read the same."""
+    """Yield a wait if clusterips differs between nodes, which delays changes of the voters."""
     others = tuple(
         node.env.name_of(other)
         for other, peer in sorted(node.membership.peers.items())
@@ -154,7 +154,7 @@ def _too_many_voters(node: "Node") -> Iterator[Wait]:
 
 
 def _not_here(node: "Node", writer: str) -> Iterator[Wait]:
-    """Arrays that run, but not on this node: what it misses of them the writer knows alone."""
+    """Yield a wait for each array that should run here but runs only on other nodes."""
     me, left = node.env.me, node.departures.left
     if node.ledger.cluster.voter(me.node) is None:
         return
@@ -206,7 +206,7 @@ def _in_stage(node: "Node", track: Track) -> Wait:
 
 
 def _of_release(state: ArrayState) -> Wait:
-    """Superblocks are not yet plain."""
+    """Return the wait of a released array whose superblocks are not all plain md yet."""
     devices = tuple(m.device for m in state.writable)
     return Wait(
         state.uuid,
@@ -234,7 +234,7 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
     absence, there = node.keeper.absent.get(state.uuid), node.preparing.candidates()
     there = {life for life in there if state.is_started_on(life.node) or not state.active}
     for life, missing in sorted(absence.by_life.items()) if absence else ():
-        if life in there:  # else its host has another life since, which may miss nothing
+        if life in there:  # skip older incarnations, since the current one may find the members
             yield from _misses(state, node.env.name_of(life.node), missing)
     for life, why in sorted(node.keeper.unable.get(state.uuid, {}).items()):
         if life in there:
@@ -252,7 +252,7 @@ def _of_array(node: "Node", state: object) -> Iterator[Wait]:
 
 
 def _sync_elsewhere(node: "Node", state: ArrayState) -> Iterator[Wait]:
-    """A sync that this writer cannot do, since the array is stopped on its node."""
+    """Yield a wait for a due sync that the writer cannot run, as the array is stopped here."""
     if state.is_started_on(node.me.node) or not (kind := due_sync(state)):
         return
     if names := tuple(sorted(node.env.name_of(life.node) for life in state.running)):
@@ -283,7 +283,7 @@ def _idle_spares(state: ArrayState) -> Iterator[Wait]:
 
 
 def _suspended(node: "Node", writer: tuple[str, ...]) -> Iterator[Wait]:
-    """Resync windows that have stopped moving; one that moves delays a write only briefly."""
+    """Yield a wait for each stuck resync window. A moving window delays writes only briefly."""
     for array, lo, hi, age_ms in node.holds.suspended():
         state = node.ledger.array(array)
         if state is None or age_ms <= node.env.timing.suspect_ms:
@@ -308,7 +308,7 @@ def _unreleased(node: "Node", writer: tuple[str, ...]) -> Iterator[Wait]:
 
 
 def _slotless(node: "Node", state: ArrayState) -> Iterator[Wait]:
-    """Nodes that find no bitmap slot for themselves."""
+    """Yield a wait for the nodes that cannot join because no bitmap slot is free."""
     listed = {life.node for life in state.running}
     there = (x.node for x in node.preparing.candidates() if state.is_started_on(x.node))
     out = tuple(sorted(node.env.name_of(x) for x in there if x not in listed))
@@ -351,7 +351,7 @@ def _misses(state: ArrayState, name: str, missing: Missing) -> Iterator[Wait]:
     for device in found:
         fail = mdcadm(state.name, "--fail", device)
         ends: str = Hint("the node can access the member, or you set it faulty: ", fail)
-        if state.running:  # the fault is that of one node, not of the member
+        if state.running:  # other nodes use the member, so the fault lies with this one node
             ends = "the node can access the member; other nodes can, so check its path to the disk"
         elif not survives_without(state, device):
             ends = Hint(

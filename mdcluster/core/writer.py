@@ -1,7 +1,6 @@
-"""This node as the writer: what its term begins and ends with, what it takes on meanwhile.
+"""The writer role: beginning and ending a term, and transferring the role.
 
-What it decides has files of its own (commits.py, keeper.py, preparing.py, rounds.py, foresight.py);
-here one of them hears what comes of another.
+The modules in `leader/` make the decisions. This module passes events and results between them.
 """
 
 from dataclasses import replace
@@ -43,12 +42,12 @@ if TYPE_CHECKING:
     from mdcluster.core.upgrade import Upgrade
 
 PATROL_MS = 60_000
-"""How often the writer projects the superblocks of each array again: a late write may have undone
-them. A copy of a member passes for it only if it is newer than that."""
+"""How often the writer refreshes each array's superblocks, which a late write may have undone.
+A copy of a member can be mistaken for the member only if it was made since the last refresh."""
 
 
 class Writer:
-    """Does nothing while another node is the writer."""
+    """Coordinates the writer's components. It is idle while another node is the writer."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
@@ -57,7 +56,7 @@ class Writer:
     def upgrade(self) -> "Upgrade":
         return self._node.upgrade
 
-    # --- its term --------------------------------------------------------------------------
+    # --- the term --------------------------------------------------------------------------
 
     def begin(self, newest: dict[str, Entry], projected: dict[str, Stamp]) -> None:
         for key, stamp in projected.items():
@@ -102,7 +101,7 @@ class Writer:
         self.tend()
 
     def tend(self, key: str = CLUSTER_KEY) -> None:
-        """key: the only array that has changed, if that is known."""
+        """Propose any automatic changes that are due. `key` names the changed array, if known."""
         if self._node.election.is_writer and self._node.election.ready:
             self._node.keeper.tend(self._node.lines, self._node.lines_digest, key)
             self._node.leave_records.tend()
@@ -122,17 +121,17 @@ class Writer:
         self._patrol_later()
 
     def _patrol_later(self) -> None:
-        """One array after the other: answers of many nodes for many arrays at a time would keep
-        this node from hearing that it still has its lease."""
+        """Schedule the next refresh. Arrays take turns, because the replies for all arrays at once
+        could delay the heartbeat acknowledgements that renew the writer's lease."""
         arrays = len(self._node.commits.tracks) - 1
         self._node.env.after(("patrol",), PATROL_MS * self._patrol_batch() // max(arrays, 1))
 
     def _patrol_batch(self) -> int:
-        """In a large cluster, several arrays share a wake-up and the journal's fsync."""
+        """Return how many arrays to refresh at once. In a large cluster, several share an fsync."""
         arrays = len(self._node.commits.tracks) - 1
         return 1 if arrays <= SMALL_ARRAYS_MAX else arrays // 16
 
-    # --- who is there ----------------------------------------------------------------------
+    # --- heartbeats, reports and fencing ---------------------------------------------------
 
     def on_beat_ack(self, sender: Life, msg: BeatAck) -> None:
         if not self._node.election.is_writer:
@@ -144,13 +143,13 @@ class Writer:
             self._node.commits.gate_opened()
 
     def check_behind(self, node: NodeId) -> None:
-        """A node's digest tells whether it lacks a commit or a release."""
+        """Resend commits to `node` if its digest shows that it lacks a commit or a `Release`."""
         commits, peer = self._node.commits, self._node.membership.peers[node]
         commits.on_digest(node, peer.digest)
         peer.caught_up = peer.caught_up or commits.has_caught_up(peer.digest)
 
     def on_first_report(self, life: Life) -> None:
-        """A node has answered: none of its late writes is still to come; project again."""
+        """Rewrite all superblocks, since the report proves that no late write of `life` remains."""
         self._node.keeper.on_report(life)
         self._node.commits.reproject_all()
         self.tend()
@@ -174,7 +173,7 @@ class Writer:
         return self._node.former_writers
 
     def seek_write_path(self, state: ArrayState, stamp: Stamp) -> bool:
-        """Whether a commit that no surviving member has taken waits for another writer."""
+        """Return whether the commit must wait while a node is sought that can write superblocks."""
         node = self._node
         others = node.preparing.candidates().intersection(state.running) - {node.me}
         return node.write_paths.seek(state, stamp, others, node.commits.gate_opened)
@@ -182,14 +181,14 @@ class Writer:
     def is_harmless(self, state: ArrayState, life: Life) -> bool:
         return self._node.deferred_fences.is_harmless(state, life)
 
-    # --- changes ---------------------------------------------------------------------------
+    # --- proposals and commits -------------------------------------------------------------
 
     def on_propose(self, sender: Life, msg: Propose) -> None:
         membership = self._node.membership
         cut_off = membership.is_shut_out(sender) or membership.is_kept_out(sender.node)
         if cut_off and isinstance(msg.change, FailMember):
-            return  # the fence itself may cause its I/O errors
-        # A delayed copy must not be committed after another writer has refused the proposal.
+            return  # the fence itself may have caused the sender's I/O errors
+        # Ignore a delayed proposal from an older term, as another writer may have refused it since.
         if self._node.election.is_writer and msg.term == self._node.ledger.term:
             ask = Ask(msg.proposal, msg.change, msg.force, sender.node)
             if is_outsiders_failure(self._node, sender, msg):
@@ -209,7 +208,7 @@ class Writer:
             self._node.foresight.on_consult(sender, msg)
 
     def make_way(self, ask: Ask) -> str:
-        """Stop a sync without an owner for this proposal; why it has to wait, or ''."""
+        """Stop an unowned array's sync if `ask` needs that. Return why `ask` must wait, or ''."""
         commits = self._node.commits
         track = commits.tracks.get(getattr(ask.change, "array", ""))
         state = track.committed.state if track and track.committed else None
@@ -226,8 +225,10 @@ class Writer:
         return ""
 
     def start_round(self, track: Track, ask: Ask) -> bool:
-        """Begin the round that this proposal needs, which ends in `round_done` or `round_failed`
-        of the commits; False if it needs none."""
+        """Start the round that the proposal needs, and return False if it needs none.
+
+        The round ends by calling `Commits.round_done` or `Commits.round_failed`.
+        """
         if isinstance(ask.change, HandOver):
             return self._begin_hand_over(ask.change)
         state = track.committed.state if track.committed else None
@@ -242,7 +243,7 @@ class Writer:
         return self._node.preparing.start(track, ask)
 
     def _begin_activation(self, track: Track, ask: Ask) -> bool:
-        """A second owner writes as soon as it is committed, so a sync has to be idle by then."""
+        """Quiesce any sync first, since a second owner writes as soon as the commit is made."""
         keeper, array = self._node.keeper, ArrayId(track.key)
 
         def rested() -> None:
@@ -254,7 +255,7 @@ class Writer:
         return keeper.rest(array, rested, idle=True) or self._node.preparing.start(track, ask)
 
     def _rested(self, track: Track, ask: Ask) -> None:
-        """The pass that a change ends has stopped copying, or a member failure cannot wait."""
+        """Continue the proposal if the sync has quiesced. A member failure may have cut in."""
         if track.ask is not ask:
             return
         if not self._node.keeper.is_still(ArrayId(track.key)):
@@ -290,26 +291,26 @@ class Writer:
     def superblock_failed(
         self, state: ArrayState, device: DeviceId, why: str, doubt: Doubt | None = Doubt.NONE
     ) -> None:
-        """The projection could not be written to a member: it fails, if the data allow it.
+        """Report a failed superblock write, and propose to fail the member.
 
-        Not if this node does not run the array: then the fault may well be its own. Nor with
-        a doubt of None: the outage may be a short one.
+        Nothing is proposed if this node does not run the array, since the fault may be its own.
+        A `doubt` of None also proposes nothing, and means that the outage may be short.
         """
         self._node.env.notify("superblock_failed", array=state.name, device=device, why=why)
         if doubt is not None and self._node.replica.runs(state):
             self._node.departures.propose_failure(state.uuid, device, why, doubt)
 
     def on_cannot_apply(self, entry: Entry, why: str) -> None:
-        """The writer's own md cannot follow: it leaves, so that the others can go on."""
+        """Leave an array whose commit the writer's own md cannot apply, so that others continue."""
         if isinstance(entry.state, ArrayState):
             self._node.departures.leave(
                 entry.state.uuid, f"cannot apply a change on this node: {why}"
             )
 
-    # --- handing over ----------------------------------------------------------------------
+    # --- transferring the writer role ------------------------------------------------------
 
     def _begin_hand_over(self, change: HandOver) -> bool:
-        """Shut the gate, stop copying; the word follows when the last write has returned."""
+        """Close the write gate and stop all syncs. `Transfer` is sent after the last write ends."""
         if change.target == self._node.me.node:
             return False
         self._node.election.begin_hand_over(change.target)
@@ -318,7 +319,7 @@ class Writer:
         return True
 
     def on_hand_over_timer(self, _: TimerKey) -> None:
-        """Some gated write does not return: an election decides, this node's gate stays shut."""
+        """Step down with the write gate closed, because a gated write has not returned in time."""
         if self._node.election.handing_over is not None:
             self._node.election.stand_down("the transfer of the writer role timed out")
 
