@@ -1,12 +1,12 @@
 """Announced restarts of a daemon whose arrays keep running (feature level 6).
 
-A stopping daemon commits a `Restart` with a window. While that is in the cluster entry, no writer
-has the host powered off or preempted before it has been silent for the window, and every writer
-takes the window for the timeout of the host's watchdog.
+A stopping daemon commits a `Restart` with a time window. While the cluster entry has that record,
+no writer powers off or preempts the host until it has been silent for the whole window. Writers
+also assume that the host's watchdog timeout equals the window.
 
-Fencing by time stays safe because the host's real timeout is never longer than what any writer
-assumes. The daemon lengthens it only after the commit. Its successor withdraws the announcement
-only after it has set the usual timeout again, and fed the watchdog under an I/O lease.
+Fencing by time stays safe because the host's real timeout never exceeds the timeout that any writer
+assumes. The daemon lengthens the timeout only after the commit. The next daemon withdraws the
+announcement only after it has restored the usual timeout and fed the watchdog under an I/O lease.
 """
 
 from mdcluster.core.effects import ExtendWatchdog
@@ -18,7 +18,7 @@ from mdcluster.core.model import Restart, SetRestart
 
 
 class Restarts:
-    """start: the number of this daemon among those of its node. outlives: its arrays do."""
+    """Announces this daemon's restart, and withdraws the announcement of an earlier daemon."""
 
     def __init__(self, env: Env, ledger: Ledger, asks: Asks, start: int, *, outlives: bool) -> None:
         self._outlives = outlives
@@ -39,7 +39,7 @@ class Restarts:
             self._asks.own(SetRestart(Restart(self._env.me, self._start, ev.window_ms)), on_outcome)
 
     def withdraw(self) -> None:
-        """Only while this daemon has an I/O lease, and feeds the watchdog."""
+        """Withdraw an earlier daemon's announcement. Call this only after a feed under a lease."""
         restart = self._ledger.cluster.restart_of(self._env.me)
         if restart is not None and restart.start < self._start and not self._has_announced:
             self._asks.own(SetRestart(Restart(self._env.me, self._start, 0)), lambda *_: None)

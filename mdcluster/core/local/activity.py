@@ -1,14 +1,14 @@
-"""Whether applications on this node write to an array, judged from samples of its write count.
+"""Detection of application writes to an array on this node, from samples of its write count.
 
-Only the size of resync windows depends on it: an idle node still suspends every window.
+Only the size of resync windows depends on the result. An idle node still suspends every window.
 """
 
 IDLE_AFTER_MS = 5_000
-"""Longer than a window lasts: a write that waits in a suspended range is not counted yet."""
+"""This must outlast a resync window, since a write is not counted while it is suspended."""
 
 
 class Activity:
-    """One array on one node."""
+    """Tracks whether this node has recently written to one array."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -16,7 +16,7 @@ class Activity:
         self.idle = False
 
     def sample(self, write_count: int | None, now_ms: int) -> None:
-        """None: the count is unknown, so the node may be writing."""
+        """Update `idle`. A `write_count` of None means unknown, and counts as a write."""
         if write_count != self._count:
             self._count, self._busy_until_ms = write_count or 0, now_ms + IDLE_AFTER_MS
         self.idle = now_ms >= self._busy_until_ms

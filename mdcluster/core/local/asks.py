@@ -1,8 +1,8 @@
-"""Proposals that begin at this node: kept, sent to whoever is writer, sent again, answered.
+"""Proposals that originate on this node, which are resent to the writer until it answers.
 
-Rules of this file: a proposal keeps its id however often it is sent, so that the writer
-commits it once; nothing is promised to a client that the writer has not said; without a
-writer a client's proposal is refused after a while, unless some writer may have it already.
+A proposal keeps its ID across retries, so the writer commits it only once. Without a writer, a
+client's proposal is refused after a timeout, but only if it was never sent. Otherwise some writer
+may still commit it.
 """
 
 from collections.abc import Callable
@@ -29,27 +29,27 @@ from mdcluster.core.reasons import Code, Reason
 TIMER = "ask"
 ASKS_MAX = 256
 BACKLOG_MS = 10
-"""A proposal behind many others is repeated this much later for each."""
+"""The extra retry delay for each pending proposal beyond the first `SMALL_ARRAYS_MAX`."""
 
 OnOutcome = Callable[[str, str], None]
-"""state ('done' or 'refused') and text of a proposal of this node's own."""
+"""The callback of an automatic proposal. It gets the state ('done' or 'refused') and the text."""
 
 
 @dataclass(slots=True)
 class Pending:
-    changes: tuple[Change, ...]  # one, but for a dry run
+    changes: tuple[Change, ...]  # only a dry run can have more than one change
     force: bool
     since_ms: int
-    outcome: OnOutcome | None  # None: a client waits for an Answer
+    outcome: OnOutcome | None  # None for a client's proposal, which gets an `Answer` instead
     dry_run: bool = False
     sent: bool = False
     wait_ms: int = 0
     told: str = ""
-    first_term: int = 0  # in which it was first sent
+    first_term: int = 0  # the term in which the proposal was first sent
 
 
 class Asks:
-    """The open proposals of one node."""
+    """The pending proposals of one node."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class Asks:
         why_no_writer: Callable[[], str],
         start: int,
     ) -> None:
-        """start: tells the ids of this process from those of an earlier one of the same life."""
+        """`start` is the daemon's start number, which keeps proposal IDs unique across restarts."""
         self._env = env
         self._start = start
         self._writer = writer
@@ -69,7 +69,7 @@ class Asks:
         self._serial = 0
 
     def own(self, change: Change, outcome: OnOutcome) -> None:
-        """Propose something of this node's own, once while it is open."""
+        """Propose an automatic change, unless the same change is already pending."""
         if any(p.changes == (change,) and not p.dry_run for p in self.pending.values()):
             return
         self._serial += 1
@@ -79,10 +79,7 @@ class Asks:
     def ask(
         self, proposal: str, changes: tuple[Change, ...], force: bool, *, dry_run: bool = False
     ) -> None:
-        """A client's proposal; the same id again is a retry of the same.
-
-        dry_run: the writer is asked what these changes would do; it goes the way of a proposal.
-        """
+        """Submit a client's proposal, or a dry run of it. A repeated `proposal` ID is a retry."""
         if proposal in self.pending:
             self.pending[proposal].told = ""
             return
@@ -93,7 +90,7 @@ class Asks:
         self._add(proposal, Pending(changes, force, self._env.now_ms, None, dry_run))
 
     def cancel_activations(self, stop: StopArray) -> None:
-        """An activation that waits for a fence must not take effect after a later deactivation."""
+        """Cancel the array's pending activations, so that none takes effect after `stop`."""
         for proposal, pending in list(self.pending.items()):
             start = pending.changes[-1]
             if isinstance(start, StartArray) and start.exclusive and start.array == stop.array:
@@ -111,7 +108,8 @@ class Asks:
         writer = self._writer()
         change = pending.changes[-1]
         if isinstance(change, HandOver) and change.target == writer and not pending.dry_run:
-            self._finish(proposal, "done", "")  # or two of them would send the role to and fro
+            # Two pending transfers could otherwise pass the role back and forth.
+            self._finish(proposal, "done", "")
             return
         if writer is not None:
             pending.sent = not pending.dry_run
@@ -141,7 +139,7 @@ class Asks:
             self._try(proposal)
 
     def new_writer(self) -> None:
-        """A writer was found: it is asked at once."""
+        """Resend all pending proposals at once, because a new writer is known."""
         for proposal, pending in list(self.pending.items()):
             pending.wait_ms = 0
             self._try(proposal)
@@ -150,7 +148,7 @@ class Asks:
         if msg.proposal not in self.pending:
             return
         if msg.state == "refused" and msg.term < self._term():
-            return  # the writer that followed may have been asked, and do it
+            return  # the refusal is from an old term, and the next writer may commit the proposal
         if msg.state == "waiting":
             self._tell(msg.proposal, msg.text)
         elif msg.state == "refused":
@@ -185,9 +183,9 @@ class Asks:
 
 
 def _may_resurface(pending: Pending, term: int) -> bool:
-    """Whether a later writer could still commit what an earlier one has stored of the proposal.
+    """Return whether a later writer could still commit an entry that an earlier writer stored.
 
-    A new writer commits every entry that it knows again, which voids such leftovers. It does not
+    A new writer commits every entry that it knows again, which voids such leftovers. But it may not
     know the entry of a new array.
     """
     return isinstance(pending.changes[-1], CreateArray | AdoptArray) and pending.first_term < term

@@ -11,14 +11,14 @@ from mdcluster.core.model import ArrayId, Life, RaiseBlockSize
 
 
 class BlockSizes:
-    """Proposes a size that is larger than the committed one, once the feature level allows it."""
+    """Proposes a block size that exceeds the committed size, once the feature level allows it."""
 
     def __init__(self, me: Life, ledger: Ledger, asks: Asks) -> None:
         self._me, self._ledger, self._asks = me, ledger, asks
         self._waiting: dict[ArrayId, RaiseBlockSize] = {}
 
     def on_applied(self, key: str, block_bytes: int) -> None:
-        """An entry was applied. block_bytes: as md has it now; 0 if it does not run that array."""
+        """Check md's block size after an apply. `block_bytes` is 0 if the array is not running."""
         self._waiting.pop(ArrayId(key), None)
         state = self._ledger.array(key)
         if state is not None and self._me in state.running and block_bytes > state.block_bytes:
@@ -29,4 +29,4 @@ class BlockSizes:
         for change in list(self._waiting.values()):
             if required_level(change) <= self._ledger.cluster.level:
                 del self._waiting[change.array]
-                self._asks.own(change, lambda *_: None)  # if refused, the next commit repeats it
+                self._asks.own(change, lambda *_: None)  # after a refusal, the next apply retries

@@ -1,32 +1,33 @@
-"""What this node cannot keep up: members that fail here, arrays it leaves, its orderly stop.
+"""Local member failures, leaving an array, and the daemon's clean shutdown.
 
-Rules of this file:
+Member failures:
 
-* a failure that md reports here is proposed until it is committed, whatever becomes of writers;
-* if the others can use the member, the node may have to leave the array instead; the last good
-  member never goes: then its writes fail, or, if its md has set it faulty by itself, it leaves;
-* if a commit leaves some data only on a member that md has already dropped here, the node leaves.
-  That member has every acknowledged write: those that it missed here are still held, and now fail;
-* a node whose error gate holds the I/O of an unreachable last copy stays, and waits for it;
-  so does one whose last copy only refuses some requests;
-* a member that someone else has overwritten is failed if its data is on an intact one. Otherwise it
-  stays in use, and is reported;
-* an array with a member that another cluster has adopted is left, and none of its members is
-  failed for that: it would go on with outdated data;
-* an array is left by stopping it first; only then is it proposed that this life has left
-  (with bits left behind unless every write was finished), again until it is committed;
-* what was left is not run again before an administrator says so, or the daemon restarts; the
-  exceptions are in `Rejoin`;
-* a prepared stop that turns out unclean is refused, and the node leaves: a committed stop would
-  drop the resync that the members need;
-* an array that a commit lists for this life, but that its md does not run when the daemon
-  starts, was stopped nobody knows how: this life ends in it, with bits left behind;
-* a departure that is not committed when the daemon exits becomes a leave record. Others may
-  believe that at any later time, so the array is never run in that stay again;
-* where arrays outlive the daemon, its orderly stop leaves those in use running;
-* there, a new daemon may be listed by a commit that it has missed, even of an array that it has
-  never stored. So its stop waits until a writer finds it caught up;
-* a node that stops takes back what it has prepared to run: behind the commit that lists it.
+* A failure that md reports is proposed until it is committed, across changes of the writer.
+* If other nodes can use the member, this node may have to leave the array instead.
+* The last good member is never failed. Its writes fail, or the node leaves if md set it faulty.
+* The node stays if the last copy only refuses some requests, or if its error gate holds its I/O.
+* The node leaves if a commit leaves some data only on a member that md has already dropped here.
+  That member has every acknowledged write, since the writes that it missed are blocked and fail.
+* An overwritten member is failed if an intact member has its data. Otherwise it is only reported.
+* If another cluster has adopted a member, the node leaves the array. It fails no member, because
+  the array would then continue with outdated data.
+
+Leaving an array:
+
+* The node stops the array first, and then proposes its departure until that is committed. Its
+  bitmap slot becomes dirty unless every write had finished.
+* The node stays out until --assemble or a daemon restart. `Rejoin` lists the exceptions.
+* A prepared stop that turns out unclean is refused, and the node leaves instead. A committed stop
+  would drop the resync that the members need.
+* An array that lists this incarnation, but is not running when the daemon starts, has crashed.
+* A departure that is uncommitted at exit becomes a leave record. Other nodes may act on the record
+  at any later time, so this node never runs the array again without a new join.
+
+Shutdown:
+
+* If arrays outlive the daemon, those in use keep running. A commit that the daemon has missed may
+  list it, even in an array that it never stored, so it waits until a writer finds it caught up.
+* The node also leaves the arrays that it has only prepared, after any commit that lists it.
 """
 
 from collections.abc import Callable, Iterator
@@ -82,11 +83,11 @@ LAST_COPY_LOST = "a member failed on this node just as it became the last good m
 REFUSAL_SHOWN_MS = 60_000
 
 SHUTDOWN_MS = 3_000
-"""How long an orderly stop may take before the process just ends (its lock then tells)."""
+"""How long a clean shutdown may take before the process exits anyway."""
 
 
 def shutdown_extra_ms(arrays: int) -> int:
-    """A large cluster gets longer: leaving takes one commit per array."""
+    """Return the extra shutdown time of a large cluster, where each array needs its own commit."""
     return 50 * max(arrays - SMALL_ARRAYS_MAX, 0)
 
 
@@ -99,7 +100,7 @@ class Rejoin(Enum):
 
 
 class Departures:
-    """One node's failures and farewells."""
+    """Handles one node's member failures, its departures from arrays, and its shutdown."""
 
     def __init__(
         self,
@@ -113,34 +114,37 @@ class Departures:
         outlives: bool,
         behind: bool = False,
     ) -> None:
-        """still: copy no more; whether all that was under way has ended. stay: that of this life,
-        as far as is known here (0: none). outlives: md's arrays. behind: an earlier daemon may
-        have prepared an array for this life."""
+        """Connect the callbacks.
+
+        `still` stops all copying and returns whether it has ended. `stay` returns this node's join
+        number in an array, or 0. `outlives` means that arrays keep running without the daemon.
+        `behind` means that an earlier daemon may have prepared an array for this incarnation.
+        """
         self._env = env
         self._still = still
         self._stay = stay
         self._outlives = outlives
         self.behind = behind
-        self.kept: dict[ArrayId, str] = {}  # in use when the daemon was to stop: by whom
+        self.kept: dict[ArrayId, str] = {}  # arrays that keep running at shutdown, and why
         self._replica = replica
         self._holds = holds
         self._asks = asks
-        self.left: dict[ArrayId, str] = {}  # and why
+        self.left: dict[ArrayId, str] = {}  # arrays that this node stays out of, and why
         self._rejoin: dict[ArrayId, Rejoin] = {}
-        self._leaving: set[ArrayId] = set()  # md is stopping them
-        self._unlisted: set[ArrayId] = set()  # left, and a commit says so
-        self._adopted: set[ArrayId] = set()  # being left because of another cluster
-        self._prepared: dict[ArrayId, None] = {}  # a commit may list this life, latest last
+        self._leaving: set[ArrayId] = set()  # arrays that md is stopping
+        self._unlisted: set[ArrayId] = set()  # arrays that a commit has shown without this node
+        self._adopted: set[ArrayId] = set()  # arrays being left as another cluster adopted a member
+        self._prepared: dict[ArrayId, None] = {}  # arrays prepared for a join, oldest first
         self._uncommitted: dict[ArrayId, LeaveRecord] = {}
-        self.recorded: dict[ArrayId, LeaveRecord] = {}  # by earlier daemons of this life
-        self._refusals: dict[ArrayId, tuple[MemberFailed, int]] = {}  # the latest, and when
-        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # with the evidence
-        self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # for the next failure
+        self.recorded: dict[ArrayId, LeaveRecord] = {}  # leave records of earlier daemons
+        self._refusals: dict[ArrayId, tuple[MemberFailed, int]] = {}  # last refused I/O, and when
+        self._overwritten: dict[ArrayId, dict[DeviceId, str]] = {}  # evidence of foreign writes
+        self.bad_sectors: dict[tuple[ArrayId, DeviceId], Ranges] = {}  # sent with `FailMember`
         self.may_record: Callable[[], bool] = lambda: False
         self.shutting_down = False
         self.local_fault = "fail"  # this node's `[policy] local_fault`
 
-    # --- members that fail here -------------------------------------------------------------
+    # --- local member failures --------------------------------------------------------------
 
     def member_failed(self, ev: MemberFailed) -> None:
         self._replica.note_failed(ev.array, ev.device)
@@ -150,7 +154,7 @@ class Departures:
         self.propose_failure(ev.array, ev.device, ev.why, ev.doubt)
 
     def members_overwritten(self, ev: MembersOverwritten) -> None:
-        """The report is repeated for as long as it holds, so a refusal needs no retry."""
+        """Propose to fail overwritten members. The event repeats, so a refusal needs no retry."""
         known, state = self._overwritten.pop(ev.array, {}), self._replica.newest(ev.array)
         if state is None or self._env.me not in state.running or ev.array in self._adopted:
             return
@@ -169,7 +173,7 @@ class Departures:
     def propose_failure(
         self, array: ArrayId, device: DeviceId, why: str, doubt: Doubt = Doubt.NONE
     ) -> None:
-        """One in doubt goes whatever others say of it: they may read what is wrong."""
+        """Propose to fail a member. If its data may be wrong, no other node can overrule that."""
         if array in self._adopted:
             return
         seen_by = None if doubt in (Doubt.MISSED, Doubt.REWRITTEN) else self._env.me.node
@@ -186,10 +190,10 @@ class Departures:
         self._asks.own(change, outcome)
 
     def _on_refused(self, change: FailMember, doubt: Doubt, refusal: str) -> None:
-        """Leave the array, let the writes fail (the last good member), or propose it again."""
+        """Handle a refused member failure: leave the array, retry, or fail the blocked writes."""
         array, device = change.array, change.device
         again = (FAILED_TIMER, array, device, change.why, doubt.value)
-        useless = doubt is Doubt.MISSED  # md has set it faulty, so no later state can be applied
+        useless = doubt is Doubt.MISSED  # md has dropped the member, so no later state can apply
         state = self._replica.newest(array) if useless else self._replica.states.get(array)
         member = state.member(device) if state else None
         if array in self._replica.catching_up and not useless:
@@ -198,9 +202,9 @@ class Departures:
         if state is None or member is None or member.state is MemberState.FAULTY:
             return
         if array in self.left and self._rejoin.get(array) is Rejoin.IF_NOBODY_RUNS:
-            return  # it is being left for this failure already
+            return  # the node is already leaving the array because of this failure
         newest = self._replica.newest(array) or state
-        # The writer may know that it is the last copy before this node does.
+        # The writer may know before this node does that the member is the last copy.
         by_policy = self.local_fault == "leave" and survives_without(newest, device)
         stays = doubt in (Doubt.UNREACHABLE, Doubt.REFUSED) and not by_policy
         if reason_of(refusal).code == Code.LEAVE_ARRAY and not stays:
@@ -213,13 +217,12 @@ class Departures:
             self._replica.give_up(array, device)
 
     def member_lost(self, array: ArrayId) -> None:
-        """An apply needs a member that md has dropped. Unless that one can be failed, no retry and
-        no later commit will help."""
+        """Leave the array if an apply needs a last copy that md has dropped. No retry can help."""
         if array not in self.left and self._replica.lacks_last_copy(array):
-            self._env.timers.cancel_all(FAILED_TIMER, array)  # a retry could end the next stay
+            self._env.timers.cancel_all(FAILED_TIMER, array)  # a late retry could undo a rejoin
             self.leave(array, LAST_COPY_LOST, rejoin=Rejoin.IF_NOBODY_RUNS)
 
-    # --- arrays that are left ---------------------------------------------------------------
+    # --- leaving an array -------------------------------------------------------------------
 
     def stopped_uncleanly(self, ev: StoppedUncleanly) -> None:
         if ev.array not in self.left:
@@ -235,7 +238,7 @@ class Departures:
     def leave(
         self, array: ArrayId, why: str, *, force: bool = True, rejoin: Rejoin = Rejoin.ON_REQUEST
     ) -> None:
-        """Stop an array here (it may never have got as far as running), and stay out of it."""
+        """Stop the array on this node, even if it never fully started, and stay out of it."""
         self.left[array], self._rejoin[array] = why, rejoin
         self._unlisted.discard(array)
         if array not in self._leaving:
@@ -248,7 +251,7 @@ class Departures:
         self._env.emit(LeaveArray(array, force))
 
     def still_runs(self, array: ArrayId) -> bool:
-        """Whether md may run it here, whatever has been committed since."""
+        """Return whether md may still run the array here, regardless of later commits."""
         applied = self._replica.states.get(array)
         runs = applied is not None and self._replica.runs(applied)
         return runs or array in self._replica.inherited
@@ -258,13 +261,16 @@ class Departures:
             self.leave(array, why)
 
     def not_running(self, array: ArrayId) -> None:
-        """Listed, but md does not run it: whether every write was finished nobody knows."""
+        """Propose an unclean departure from an array that lists this node but is not running."""
         self.left[array], self._rejoin[array] = NOT_RUNNING, Rejoin.AT_ONCE
         self._env.notify("array_not_running", array=array, why=NOT_RUNNING)
         self.propose_left(array, self._stay(array), clean=False)
 
     def before_apply(self, state: ArrayState) -> None:
-        """The journal may hold a newer, uncommitted entry, so the start has not noticed this."""
+        """Stay out if an earlier daemon's leave record matches `state`.
+
+        The check at start-up misses this case if the journal has a newer, uncommitted entry.
+        """
         record = self.recorded.get(state.uuid)
         if record is not None and record.is_about(state) and state.uuid not in self.left:
             self.left[state.uuid], self._rejoin[state.uuid] = STOPPED_BEFORE, Rejoin.AT_ONCE
@@ -274,7 +280,7 @@ class Departures:
     def array_left(self, ev: ArrayLeft) -> None:
         clean = ev.clean and not self._replica.failures_pending(ev.array)
         me, applied = self._env.me, self._replica.states.get(ev.array)
-        # Only an applied stay is unique: the number of an uncommitted one may be given out again.
+        # Use the applied join number, since an uncommitted number may be given out again.
         if applied is not None and me in applied.running and (slot := applied.slot_of(me)):
             self._uncommitted[ev.array] = LeaveRecord(ev.array, me, slot.stay, clean)
         self._holds.left(ev.array)
@@ -282,12 +288,12 @@ class Departures:
         self.kept.pop(ev.array, None)
         self._replica.left(ev.array)
         self._leaving.discard(ev.array)
-        # A released array that has been prepared since is being adopted again.
+        # If a released array has been prepared since its release, it is being adopted again.
         if ev.array in self._prepared or not self._replica.is_gone(ev.array):
             self.propose_left(ev.array, self._stay(ev.array), clean=clean)
 
     def array_kept(self, ev: ArrayKept) -> None:
-        """It is in use, and outlives this daemon."""
+        """Cancel the departure from an array that is in use, so that it outlives the daemon."""
         self._leaving.discard(ev.array)
         self.left.pop(ev.array, None)
         self.kept[ev.array] = ev.why
@@ -295,9 +301,9 @@ class Departures:
         self._env.notify("array_kept", array=ev.array, why=ev.why)
 
     def propose_left(self, array: ArrayId, stay: int, *, clean: bool) -> None:
-        """Until it is committed, the others wait for this node in this array.
+        """Propose this node's departure until it is committed, since other nodes wait for it.
 
-        It may have been known to others already, and this life may run it again when they hear.
+        `stay` names the join that ended, so that a late proposal cannot end a later join.
         """
 
         def outcome(state: str, text: str) -> None:
@@ -318,16 +324,16 @@ class Departures:
             rejoin = self._rejoin.get(state.uuid)
             if rejoin is Rejoin.AT_ONCE or (rejoin is Rejoin.IF_NOBODY_RUNS and not state.running):
                 del self._rejoin[state.uuid]
-                self.left.pop(state.uuid, None)  # it may join again, as any other node
+                self.left.pop(state.uuid, None)  # this node may now join the array again
 
     def voter_again(self) -> None:
-        """What it left for want of a vote it may join, once it is not listed any more."""
+        """Allow rejoining the arrays that this node left when it lost its vote."""
         for array, why in list(self.left.items()):
             if why == NO_VOTER and array in self._unlisted:
                 del self.left[array]
 
     def forget(self, array: ArrayId) -> None:
-        """The array was released: if it comes again it is a new one."""
+        """Drop all state of a released array. If the array is adopted again, it starts afresh."""
         self.left.pop(array, None)
         self._rejoin.pop(array, None)
         self._unlisted.discard(array)
@@ -337,13 +343,13 @@ class Departures:
         self._prepared.pop(array, None)
 
     def assemble_asked(self, array: ArrayId) -> None:
-        """An administrator asks this very node to assemble what it left."""
+        """Allow rejoining an array, because an administrator ran --assemble on this node."""
         if array in self._unlisted:
             self.left.pop(array, None)
             self._rejoin.pop(array, None)
 
     def waiting(self) -> list[Wait]:
-        """What this node leaves, or stays out of; and where its requests fail."""
+        """Return the waits for arrays that this node has left, and for failing last copies."""
         lately = (x for x in self._refusals.values() if self._env.now_ms < x[1] + REFUSAL_SHOWN_MS)
         return [
             *(self._left(array, why) for array, why in self.left.items()),
@@ -386,10 +392,10 @@ class Departures:
         ends = Hint("you run ", mdcadm(*start, node=self._env.name), ", or its daemon restarts")
         return Wait(array, Cause.LEFT, f"this node left the array: {why}", me, ends)
 
-    # --- the orderly stop -------------------------------------------------------------------
+    # --- clean shutdown ---------------------------------------------------------------------
 
     def prepares(self, array: ArrayId) -> None:
-        """This node is about to tell a writer that it can run the array."""
+        """Note that this node has offered to run the array, so a commit may list it."""
         self._prepared.pop(array, None)
         self._prepared[array] = None
         if len(self._prepared) > ARRAYS_MAX:
@@ -404,19 +410,19 @@ class Departures:
         for array in self._prepared:
             if array not in running and array not in self.left:
                 self.left[array] = STOPS
-                self._stop(array, force=not self._outlives)  # perhaps md is starting it right now
+                self._stop(array, force=not self._outlives)  # md may be starting the array now
 
     def on_shutdown_timer(self) -> None:
         left = tuple(self._uncommitted.values()) if self.may_record() else ()
         self._env.emit(Stopped(self._run_on(), left))
 
     def _run_on(self) -> tuple[ArrayId, ...]:
-        """What md runs on without this process, also what it started as the stop was asked for."""
+        """Return the arrays that md may keep running after this process exits."""
         here = (*self._replica.running, *self.kept, *self._leaving) if self._outlives else ()
         return tuple(sorted(self._replica.inherited.union(here)))
 
     def try_stop(self) -> None:
-        """The role has gone (or was never here): first the arrays, then the process."""
+        """Continue a shutdown: leave the arrays, then exit. No transfer may be in progress."""
         if not self.shutting_down or self._env.timers.at_ms((SHUTDOWN_TIMER,)) is None:
             return
         going = [

@@ -1,19 +1,21 @@
-"""Until when the watchdog of this host may be fed.
+"""The deadline until which this host's watchdog may be fed.
 
-Rules of this file:
+Fencing by time relies on this guarantee: a host that may access an array stops feeding `grace_ms`
+after the end of its latest I/O lease. The writer counts from the last lease request that it could
+grant, so the reset comes before `watchdog_fence_ms` has passed. The grace period lets writes drain.
+The reset is needed even with writes suspended, because md cannot suspend reads. Feeding may resume
+with a new lease, since the writer then counts from that request and grants nothing once it has
+declared the incarnation fenced.
 
-* a life that may write or read an array is fed until grace_ms after the end of its I/O lease,
-  by the latest lease it ever had: its holds are confirmed in that time, and md cannot hold reads;
-* a lease that comes back is a request that the writer has heard, so feeding goes on: the writer
-  counts from that request, and grants nothing to a life that was declared fenced;
-* a life that can do no harm is fed for good, with or without a writer: no array runs, starts or
-  stops here, nothing known here lists it, and nothing that it does not know yet can list it:
-  each Prepare of a start that it answered was abandoned, or followed by a newer state. Nor has
-  it a metadata write under way;
-* without a watchdog (watchdog_ms = 0) nothing is said.
+A harmless incarnation may feed without limit, even without a writer. It is harmless if:
 
-A harmless life that is fenced by time all the same is not reset; it runs nothing, and a message
-that could still start something is lost with its connection long before watchdog_fence_ms.
+* no array is running, starting or stopping here, and no known entry lists the incarnation;
+* no unknown entry can list it, because each `Prepare` for a start that it answered was abandoned
+  or followed by a newer state;
+* none of its metadata writes is in flight.
+
+A harmless incarnation can be declared fenced without being reset. That is safe because it runs
+nothing, and a message that could start an array is lost with its connection much earlier.
 """
 
 from mdcluster.core.effects import ALWAYS, AllowFeeding
@@ -23,24 +25,24 @@ from mdcluster.core.local.replica import Replica
 from mdcluster.core.model import ARRAYS_MAX, ZERO, ArrayId, ArrayState, Stamp
 
 PREPARED_MAX = 2 * ARRAYS_MAX
-"""Starts whose outcome is not known; beyond them a life is never called harmless again."""
+"""The most prepared starts to track. After an overflow, the node never counts as harmless again."""
 
 
 class Feeding:
-    """One per node; says so whenever the time changes."""
+    """Emits `AllowFeeding` whenever the deadline changes, unless the node has no watchdog."""
 
     def __init__(self, env: Env, ledger: Ledger, replica: Replica) -> None:
         self._env = env
         self._ledger = ledger
         self._replica = replica
-        # The latest start prepared, and the newest state known then.
+        # For each array, the `op` of the latest prepared start and the version known at that time.
         self._prepared: dict[ArrayId, tuple[int, Stamp]] = {}
         self._lost_count = False
         self._leased_until_ms = 0
         self._told_ms: int | None = None
 
     def prepares(self, op: int, array: ArrayId) -> None:
-        """This node is about to tell a writer that it can run the array: it may get listed."""
+        """Note that this node has offered to run the array, so a commit may list it."""
         if len(self._prepared) >= PREPARED_MAX:
             self._prepared = {a: p for a, p in self._prepared.items() if self._known(a) <= p[1]}
         if len(self._prepared) >= PREPARED_MAX:
@@ -51,18 +53,18 @@ class Feeding:
             self._prepared[array] = op, self._known(array)
 
     def abandoned(self, op: int) -> None:
-        """Nothing was committed of this one; a later one of the same array counts on."""
+        """Forget the abandoned start `op`, unless a later start of that array was prepared."""
         for array, (latest, _) in list(self._prepared.items()):
             if latest == op:
                 del self._prepared[array]
 
     @property
     def has_fed(self) -> bool:
-        """Whether the permission of an earlier step still holds, so that the shell has used it."""
+        """Whether an earlier step has allowed feeding until now, so that the runtime has fed."""
         return not self._env.timing.watchdog_ms or self._env.now_ms < (self._told_ms or 0)
 
     def tend(self, io_lease_until_ms: int, *, writing: bool = False) -> None:
-        """After every step, and before what it sends has left. writing: through the gate."""
+        """Update the deadline before the step's messages leave. `writing` means a gated write."""
         timing = self._env.timing
         if not timing.watchdog_ms:
             return
@@ -78,11 +80,11 @@ class Feeding:
         for array, (_, stamp) in list(self._prepared.items()):
             if self._known(array) <= stamp:
                 return False
-            del self._prepared[array]  # what it may be listed in from now on, that tells
+            del self._prepared[array]  # the newer state shows whether this node is listed
         return not self._lost_count and not self._replica.busy and not self._is_listed()
 
     def _is_listed(self) -> bool:
-        """In the newest state of any array, or in what md was brought to."""
+        """Return whether any applied or newer stored state lists this incarnation as running."""
         if any(self._env.me in state.running for state in self._replica.states.values()):
             return True
         states: list[ArrayState] = []

@@ -1,18 +1,19 @@
-"""What this node holds for the writer's resync, and what it knows of it.
+"""The write ranges that this node suspends for the writer's sync.
 
-Rules of this file:
+The guarantee is that this node has no write in flight in a range while any writer copies it. The
+writer copies only confirmed ranges, and these rules keep a confirmed range suspended:
 
-* Announcements are ordered by (term, announcement serial); an older one is ignored, however
-  late or often it arrives; the same again is confirmed again.
-* A hold is confirmed only by the outcome of the very last HoldRange asked of the driver, and
-  only if no write is held by a failure there (else 'failure pending'; asked again, it is
-  sampled again). A node that moves alone gives up its turn with any answer, so it answers a
-  duplicate from memory: its next turn comes with a new serial.
-* Holds outlive their writer: only a newer announcement moves them, or the released end of
-  the pass. They are never dropped on a time-out. Where md moves a hold at some risk
-  (`moves_alone`) not even the end moves it: the writer says when it is this node's turn.
-* What the process before this one held is not known: an array that it left running is held
-  whole, as if by an announcement older than any.
+* `Hold` requests are ordered by (term, serial). An older request is ignored, however late it
+  arrives, so it cannot lift a newer range. A duplicate is answered again.
+* Only the result of the latest `HoldRange` confirms a range, and only if no member failure blocks
+  a write. Otherwise the answer is 'failure pending', and a duplicate request checks again.
+* A range never times out and survives a change of writer, since the old writer's copying may still
+  land. Only a newer request moves it, or the end of the sync once all nodes have applied that.
+* A restarted daemon does not know the ranges of its predecessor. An inherited array is therefore
+  suspended entirely, as if by a request older than any other.
+
+With `moves_alone`, moving a range can hang md, so nodes take turns. Such a node waits for its turn
+even at the end of the sync. Any answer ends the turn, so it answers a duplicate from memory.
 """
 
 from collections import defaultdict
@@ -29,23 +30,23 @@ from mdcluster.core.model import ARRAYS_MAX, ArrayId, ArrayState, Life
 FAILURE_PENDING = "failure pending"
 
 WHOLE_SECTORS = 1 << 62
-"""More than any array has."""
+"""A sector count larger than any array."""
 
 _NUMBER_BITS = 42
-"""Announcements are numbered from the writer's clock in ms on: 139 years, 2 million passes."""
+"""Request numbers start at the writer's clock in ms. This allows 139 years and 2 million syncs."""
 
 
 def announcement(serial: int, number: int) -> int:
-    """The serial that Hold and HoldAck carry: the pass, then the number of the announcement.
+    """Combine a sync's serial and a request number into the serial of `Hold` and `HoldAck`.
 
-    Without it a late duplicate of a release could end a hold that was confirmed since.
+    Without the number, a late duplicate of an empty `Hold` could lift a range confirmed since.
     """
     assert 0 <= number < 1 << _NUMBER_BITS
     return serial << _NUMBER_BITS | number
 
 
 def pass_of(announced: int) -> int:
-    """The serial of the pass that an announcement belongs to."""
+    """Return the sync's serial from the serial of a `Hold`."""
     return announced >> _NUMBER_BITS
 
 
@@ -53,10 +54,10 @@ def pass_of(announced: int) -> int:
 class _Announced:
     writer: Life
     hold: Hold
-    complete_sectors: int  # the highest told of this pass
+    complete_sectors: int  # the highest completed position announced for this sync
     confirmed: bool = False
-    inherited: bool = False  # of which pass, if any, nobody here knows
-    problem: str = ""  # the last answer, unless it was a confirmation
+    inherited: bool = False  # an earlier daemon may have suspended a range, for an unknown sync
+    problem: str = ""  # the problem in the last answer; '' if it was a confirmation
 
     @property
     def key(self) -> tuple[int, int]:
@@ -64,7 +65,7 @@ class _Announced:
 
 
 class Holds:
-    """The follower's side of every pass; one per node. The writer keeps its knowledge here too."""
+    """One node's suspended ranges, and the sync progress that it reports to a new writer."""
 
     def __init__(
         self,
@@ -73,23 +74,23 @@ class Holds:
         moves_alone: bool = False,
         numbered_turns: Callable[[], bool] = lambda: True,
     ) -> None:
-        """numbered_turns: false while the writer may be of level 2, which reuses the serial."""
+        """`numbered_turns` is false while the writer may be at level 2, which reuses serials."""
         self._numbered_turns = numbered_turns
         self._env = env
         self._moves_alone = moves_alone
         self._announced: dict[ArrayId, _Announced] = {}
-        self._ended: dict[ArrayId, int] = {}  # the last pass known to be over
-        self._asked: dict[ArrayId, int] = {}  # HoldRange effects not yet answered
-        self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # lo, hi, since when
+        self._ended: dict[ArrayId, int] = {}  # the serial of the last sync known to have ended
+        self._asked: dict[ArrayId, int] = {}  # the number of unanswered `HoldRange` effects
+        self._ranges: dict[ArrayId, tuple[int, int, int]] = {}  # start, end and time of suspension
         self._activity: defaultdict[ArrayId, Activity] = defaultdict(Activity)
 
     def inherit(self, array: ArrayId) -> None:
-        """md runs it since before this process began; all of it is held."""
+        """Record that an array from an earlier daemon is suspended entirely."""
         whole = Hold(0, array, 0, 0, WHOLE_SECTORS, 0)
         self._announced[array] = _Announced(self._env.me, whole, 0, inherited=True)
 
     def on_hold(self, sender: Life, msg: Hold) -> None:
-        """An announcement for an array that runs here, from the writer of msg.term."""
+        """Handle the writer's request to suspend a range of an array that runs on this node."""
         if not 0 <= msg.lo_sectors <= msg.hi_sectors or msg.complete_sectors < 0:
             return
         over = pass_of(msg.serial) <= self._ended.get(msg.array, 0)
@@ -97,7 +98,7 @@ class Holds:
             return
         present = self._announced.get(msg.array)
         if present is None and over:
-            if not self._asked.get(msg.array, 0):  # else asked again, it is moved by then
+            if not self._asked.get(msg.array, 0):  # during a move, wait for the writer's retry
                 self._ack(_Announced(sender, msg, msg.complete_sectors), "")
         elif present is None:
             if len(self._announced) < ARRAYS_MAX:
@@ -116,7 +117,7 @@ class Holds:
     def _again(self, present: _Announced) -> None:
         hold = present.hold
         if self._asked.get(hold.array, 0):
-            return  # the answer is on its way
+            return  # `on_held` will answer when the driver has finished
         if present.confirmed:
             self._ack(present, "")
         elif present.problem and self._moves_alone and self._numbered_turns():
@@ -131,13 +132,13 @@ class Holds:
         self._env.emit(HoldRange(array, lo_sectors, hi_sectors))
 
     def suspended(self) -> Iterator[tuple[ArrayId, int, int, int]]:
-        """Array, start, end and age in ms of each range that is suspended here."""
+        """Yield the array, start, end and age in ms of each range that is suspended here."""
         for array, (lo, hi, since_ms) in sorted(self._ranges.items()):
             if lo < hi and array in self._announced:
                 yield array, lo, hi, self._env.now_ms - since_ms
 
     def on_held(self, event: Held) -> None:
-        """The driver has carried out a HoldRange (they complete in the order asked)."""
+        """Answer the writer once the latest `HoldRange` is done. They complete in order."""
         left = max(self._asked.get(event.array, 0) - 1, 0)
         self._asked[event.array] = left
         self._activity[event.array].sample(event.write_count, self._env.now_ms)
@@ -161,7 +162,7 @@ class Holds:
         self._env.send(present.writer.node, ack)
 
     def note(self, report: HoldReport) -> None:
-        """The writer's own pass has stopped here: keep what it knew, for the next writer."""
+        """Keep the progress of this node's own sync after it steps down, for the next writer."""
         present = self._announced.get(report.array)
         if present is None or pass_of(present.hold.serial) < report.serial:
             told = announcement(report.serial, 0)
@@ -176,11 +177,11 @@ class Holds:
 
     @property
     def moving(self) -> bool:
-        """Whether a hold is being moved right now, so that no other node should."""
+        """Whether this node takes turns and is moving a range, so that no other node may."""
         return self._moves_alone and any(self._asked.values())
 
     def reports(self) -> tuple[HoldReport, ...]:
-        """What stands in this node's Report: holds in array sectors, complete as a position."""
+        """Return each array's suspended range and sync position, for this node's `Report`."""
         return tuple(
             HoldReport(
                 array,
@@ -193,16 +194,17 @@ class Holds:
         )
 
     def left(self, array: ArrayId) -> None:
-        """The array was stopped here: its md holds nothing any more."""
+        """Forget the array's suspended range, because the array has stopped on this node."""
         self._announced.pop(array, None)
         self._asked.pop(array, None)
         self._ranges.pop(array, None)
         self._activity.pop(array, None)
 
     def on_state(self, state: ArrayState) -> None:
-        """A state that is released (all have applied it), or that stopped the array here.
+        """Lift the suspended range if `state` ends its sync or stops the array on this node.
 
-        Only then: a follower takes a recovered member in while all others still hold.
+        All nodes must have applied `state`, so that no node writes before every node has activated
+        a recovered member.
         """
         runs_here = state.active and self._env.me in state.running
         going = state.sync.serial if state.sync is not None and runs_here else None
@@ -215,7 +217,7 @@ class Holds:
         if runs_here and pass_of(present.hold.serial) > ended:
             return
         if present.inherited and going is not None:
-            return  # perhaps of the pass that is going: its writer says what is to be held
+            return  # the range may belong to the running sync, so wait for the writer's `Hold`
         holds = runs_here and present.hold.lo_sectors < present.hold.hi_sectors
         if holds and self._moves_alone:
             return

@@ -1,9 +1,11 @@
-"""When reads must be stable: the same member everywhere, or balanced over all.
+"""Pinning reads to one member while the members may differ.
 
-Rule of this file: from the first suspicion of a node that runs an array, until what its
-bitmap says is dirty has been resynced, every node reads from the first in-sync member; so
-too while any part of the array is not known to be equal, and while nobody is heard. Balanced
-reads avoid write-mostly members, and those at another site.
+A dead node's last writes may have reached only some members, and balanced reads would then return
+changing data. So every node reads from the first in-sync member, which is also the resync source,
+from the first suspicion until the dead node's dirty chunks are resynced. Reads are also pinned
+while any part of the array may differ, and while this node hears no writer.
+
+Balanced reads avoid write-mostly members and members at another site.
 """
 
 from collections.abc import Iterable
@@ -14,7 +16,7 @@ from mdcluster.core.model import ArrayState, DeviceId, NodeId, SyncKind
 
 
 class Pins:
-    """Asks the driver to pin or balance, on changes only."""
+    """Emits `PinReads` whenever an array's read policy changes."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -29,9 +31,9 @@ class Pins:
         alone: bool,
         changed: Iterable[str] | None = None,
     ) -> None:
-        """alone: this node hears no writer, so it cannot know who is suspect.
+        """Update the read policy of the arrays in `changed`, or of all arrays if that is None.
 
-        changed: the arrays whose states came, went or changed since the last call, if known.
+        `alone` means that this node hears no writer, so it cannot know which nodes are suspect.
         """
         site = self._env.sites.get(self._env.name, "")
         if changed is None or self._seen != (suspects, alone, site):
@@ -49,7 +51,7 @@ class Pins:
 
 
 def _avoided(state: ArrayState, site: str) -> tuple[DeviceId, ...]:
-    """Another site is still better than a write-mostly member."""
+    """Return the members that reads avoid. A remote member is preferred to a write-mostly one."""
     wanted = [m for m in state.in_sync if not m.write_mostly]
     at_home = site and any(m.site in ("", site) for m in wanted)
     far = [m for m in state.writable if at_home and m.site not in ("", site)]
@@ -57,7 +59,7 @@ def _avoided(state: ArrayState, site: str) -> tuple[DeviceId, ...]:
 
 
 def must_pin(state: ArrayState, suspects: frozenset[NodeId]) -> bool:
-    """Whether the members may differ somewhere, or a node that writes may be gone."""
+    """Return whether the members may differ, or a node that runs the array may have died."""
     return (
         state.resync_sectors is not None
         or state.repair_sectors is not None

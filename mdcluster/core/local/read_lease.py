@@ -1,14 +1,17 @@
-"""Read leases: how long a spectator may serve reads from an array.
+"""Read leases, which bound how stale a spectator's reads can be.
 
-No commit waits for a spectator, so it may be reading a member that the others have dropped.
-Heartbeats do not rule that out: they also come from a deposed writer, and past a lost commit.
+No commit waits for a spectator, so it may be reading a member that the other nodes have dropped.
+Heartbeats do not rule that out, since they may come from a deposed writer or follow a lost commit.
+The guarantee is that a read fails rather than miss a write older than `read_lease_ms`. It holds
+because md may only read members that a writer has recently confirmed as in sync:
 
-* The spectator asks the writer for an array's committed state, as the dry run of an empty change,
-  which every release answers. It asks only a writer that has held a lease in this term.
-* Each in-sync member in the answer may be read for `read_lease_ms` from when the query was sent.
-* An array's lease ends with that of the first member that md may be reading here. A commit that
-  adds such a member, or starts the array, is applied only once that member is confirmed.
-* The kernel blocks reads by failing every member, so the state is applied again afterwards.
+* The spectator queries an array's committed state with the dry run of an empty change, which every
+  release answers. It asks only a writer that has held a lease in this term.
+* Each in-sync member in the answer may be read for `read_lease_ms` after the query was *sent*.
+* An array's lease ends as soon as that of any member that md may be reading. A commit that adds
+  such a member, or starts the array, is applied only once that member is confirmed.
+
+The kernel driver blocks reads by failing every member, so the state is applied again afterwards.
 """
 
 from dataclasses import dataclass, field
@@ -27,19 +30,19 @@ if TYPE_CHECKING:
 
 TIMER = "reads"
 QUERIES_MAX = 8
-"""Per heartbeat, so that a spectator with many arrays does not keep the writer busy."""
+"""The most queries per heartbeat, so that a spectator with many arrays spares the writer."""
 
 Source = tuple[DeviceId, int]
 """An in-sync member and its role."""
 
 
 def read_lease_ms(timing: Timing, arrays: int) -> int:
-    """The bound on stale reads: a renewal interval, two elections and one round of queries."""
+    """Return the bound on stale reads: a renewal interval, two elections and a round of queries."""
     return 4 * timing.election_max_ms + arrays // QUERIES_MAX * timing.heartbeat_ms
 
 
 def sources_of(state: object) -> frozenset[Source]:
-    """The members that a spectator reads in this state; none if it does not run the array."""
+    """Return the members that a spectator reads in `state`; none if it does not run the array."""
     if not isinstance(state, ArrayState) or not state.running or state.exclusive:
         return frozenset()
     return frozenset((member.device, member.role) for member in state.in_sync)
@@ -47,21 +50,21 @@ def sources_of(state: object) -> frozenset[Source]:
 
 @dataclass(slots=True)
 class _Lease:
-    entry: Entry | None = None  # the newest that was passed on to the replica
+    entry: Entry | None = None  # the newest entry that was passed on to the replica
     deferred: tuple[NodeId, ApplyEntry] | None = None
-    sources: frozenset[Source] = frozenset()  # md may be reading any of these
-    revoked: bool = False  # inherited or being stopped: no reads until a commit is applied
+    sources: frozenset[Source] = frozenset()  # the members that md may be reading
+    revoked: bool = False  # an inherited or stopping array serves no reads until a commit applies
     confirmed_until_ms: dict[Source, int] = field(default_factory=dict)
-    queries: dict[str, int] = field(default_factory=dict)  # by ID, the end of the lease asked for
+    queries: dict[str, int] = field(default_factory=dict)  # the lease end that each query requests
     asked_ms: int = -1
     renew_ms: int = 0
-    until_ms: int | None = None  # as the driver was told last
-    restore: bool = False  # reads were blocked: md needs its members again
+    until_ms: int | None = None  # the deadline in the latest `AllowReads`
+    restore: bool = False  # reads were blocked, so the state must be applied again
     restoring: bool = False
 
 
 class ReadLeases:
-    """Does nothing unless the daemon was started as a spectator."""
+    """A spectator's read leases. On a daemon that started as a voter, commits just pass through."""
 
     def __init__(self, node: "Node", *, spectator: bool, start: int) -> None:
         self._node = node
@@ -74,7 +77,7 @@ class ReadLeases:
         self._leases: dict[ArrayId, _Lease] = {}
 
     def start(self) -> None:
-        """Nothing is known of the members that an inherited array reads."""
+        """Block reads from inherited arrays, since it is unknown which members they read."""
         for array in sorted(self._node.replica.inherited) if self._spectator else ():
             self._lease_of(array).revoked = True
             self._update(array)
@@ -130,7 +133,7 @@ class ReadLeases:
     # --- queries -------------------------------------------------------------------------
 
     def on_grant(self, term: int) -> None:
-        """Only a writer with a lease grants I/O leases, and it steps down when that lease ends."""
+        """Note an I/O lease grant, which proves that the writer has held a lease in `term`."""
         self._granted_term = term
 
     def _writer(self) -> NodeId | None:
@@ -162,7 +165,7 @@ class ReadLeases:
         self._budget -= 1
         self._serial += 1
         now_ms, timing = self._env.now_ms, self._env.timing
-        # One heartbeat to notice the end of the lease, and one for the driver to act on it.
+        # Leave one heartbeat to notice the end of the lease, and one for the driver to act on it.
         usable_ms = timing.shrink(self._bound_ms) - 2 * timing.heartbeat_ms
         query = f"{self._prefix}{self._serial}:{array}"
         lease.queries = {q: end_ms for q, end_ms in lease.queries.items() if end_ms > now_ms}
@@ -193,7 +196,7 @@ class ReadLeases:
     # --- the lease -----------------------------------------------------------------------
 
     def _until_ms(self, lease: _Lease, sources: frozenset[Source]) -> int:
-        """Until when all of these may be read; 0 if not now."""
+        """Return the time until which all `sources` may be read, or 0 if any has expired."""
         until_ms = min((lease.confirmed_until_ms.get(source, 0) for source in sources), default=0)
         return until_ms if until_ms > self._env.now_ms else 0
 
@@ -214,7 +217,7 @@ class ReadLeases:
             replica.apply_again(lease.entry)
 
     def waiting(self) -> list[Wait]:
-        """The arrays that this spectator should serve, and does not."""
+        """Return a wait for each array that this spectator should serve but cannot."""
         return [
             Wait(array, Cause.LEASE, *self._explain(array, lease))
             for array, lease in sorted(self._leases.items())
@@ -227,7 +230,7 @@ class ReadLeases:
         return lease.restore or lease.restoring or (lease.until_ms or 0) <= self._env.now_ms
 
     def _explain(self, array: ArrayId, lease: _Lease) -> tuple[str, tuple[str, ...], str]:
-        """Text, by, ends."""
+        """Return the `text`, `by` and `ends` fields of the wait for a blocked array."""
         me, writer = (self._env.name,), self._writer()
         text = f"reads fail on spectator {self._env.name}"
         if problem := self._node.replica.problems.get(array):

@@ -1,18 +1,21 @@
-"""What every node does with commits: persist and acknowledge, apply, release held writes.
+"""The commit steps on every node: storing an entry, applying it, and unblocking writes.
 
-Rules of this file:
+A node acknowledges an entry only after it is durable, so a quorum's acknowledgements commit it.
 
-* an entry is acknowledged to the writer only behind its Persist in the lane;
-* Apply only stops the use of a failed member; held writes go on only after the writer's
-  Release of that stamp, which it gives when every listed node has applied or is fenced;
-* an array that was started here holds its writes (md: write-pending) until that Release, too:
-  it never wrote to a member that others may still read;
-* `active` (one bit that releases every held write) comes after `-blocked`, and only when
-  two samples at least SAMPLE_GAP_MS apart showed that nothing is held by an unseen failure;
-* while this node alone has not applied a failure, and only then, md may let go of the writes that
-  wait for it before: where it moves a hold it can do nothing else first (Hasten);
-* of an array that md ran before this process began nothing is known: it counts as just
-  started, every faulty member as holding writes, until the first release here.
+No node reads an outdated member, because a write that failed on a member completes only after every
+node has stopped using that member:
+
+* `Apply` only drops the failed member. Blocked writes wait for the writer's `Release`, which it
+  sends once every node that runs the array has applied the commit or is fenced.
+* A newly started array also blocks its writes (md's `write-pending`) until that `Release`, since it
+  does not write to a failed member that other nodes may still read.
+* md's `active` state unblocks all writes at once, including writes that wait for a second failure
+  that the core has not seen. So `Activate` follows `Unblock` only after two clean samples of the
+  member states, taken `SAMPLE_GAP_MS` apart.
+* md may complete blocked writes earlier only if all other nodes have applied the failure
+  (`Hasten`). While md moves a suspended range, it can do nothing else until they complete.
+* An array from an earlier daemon is in an unknown state. Until the first `Release`, it counts as
+  newly started, and every faulty member is assumed to block writes.
 """
 
 import hashlib
@@ -40,14 +43,14 @@ from mdcluster.core.rules.geometry import survives_without
 
 TIMER = "release"
 SAMPLE_GAP_MS = 100
-"""md may still be handing a second failure up when the first sample is read."""
+"""The time between two samples, since md may still be reporting a second failure at the first."""
 
 
 class Replica:
-    """The commit side of one node, writer or not.
+    """Stores and applies commits on one node, whether or not the node is the writer.
 
-    applied_hook sees each entry applied here, released_hook each state that all have applied.
-    stays_out tells whether an array was left here: then it is not run, whatever a commit lists.
+    `applied_hook` gets each entry applied here, and `released_hook` each state that all nodes have
+    applied. An array for which `stays_out` is true is not run, even if a commit lists this node.
     """
 
     def __init__(
@@ -65,42 +68,42 @@ class Replica:
         self._stays_out = stays_out
         self.applied: dict[str, Stamp] = {}
         self.released: dict[str, Stamp] = {}
-        self.states: dict[str, ArrayState] = {}  # as applied by the local driver
-        self._changed: list[str] = []  # keys of `states`, since `take_changed`
+        self.states: dict[str, ArrayState] = {}  # the states that the local driver has applied
+        self._changed: list[str] = []  # the keys of `states` that changed since `take_changed`
         self.problems: dict[str, str] = {}
-        self._applying: dict[str, Entry] = {}  # newest entry handed to the driver
-        self._held_by: dict[str, set[DeviceId]] = {}  # failed, not yet released
+        self._applying: dict[str, Entry] = {}  # the newest entry handed to the driver
+        self._held_by: dict[str, set[DeviceId]] = {}  # failed members that still block writes
         self._release_to: dict[str, Stamp] = {}
-        self._unlocking: dict[str, int] = {}  # releases under way: clean samples so far
-        self._samples_asked: dict[str, int] = {}  # SampleStates not yet answered
-        # good in states that a newer one overtook, as the driver may have seen them
+        self._unlocking: dict[str, int] = {}  # clean samples so far, for arrays being unblocked
+        self._samples_asked: dict[str, int] = {}  # the number of unanswered `SampleStates` effects
+        # The non-faulty members of superseded states, which the driver may have started to use.
         self._passed: dict[str, set[DeviceId]] = {}
-        self._leaving: set[str] = set()  # the driver is stopping them
-        self._starting: set[str] = set()  # started here, writes held until the release
-        self._inherited: set[str] = set()  # run since before this process, not yet applied here
-        self._unsure: set[str] = set()  # inherited, not yet released here: anything may be held
-        self._waiting_since_ms: dict[str, int] = {}  # see `unreleased`
+        self._leaving: set[str] = set()  # arrays that the driver is stopping
+        self._starting: set[str] = set()  # newly started arrays, whose writes wait for `Release`
+        self._inherited: set[str] = set()  # arrays from an earlier daemon, until the first apply
+        self._unsure: set[str] = set()  # arrays from an earlier daemon, until the first `Release`
+        self._waiting_since_ms: dict[str, int] = {}  # when each array's writes began to block
         self._digest: int | None = None
-        self._gone: dict[str, Stamp] = {}  # released arrays: nothing up to there is applied
+        self._gone: dict[str, Stamp] = {}  # the version up to which a released array is void
 
     def inherit(self, arrays: Iterable[ArrayId]) -> None:
-        """md runs these since before this process began, as an earlier one left them."""
+        """Record the arrays that md was already running when this daemon started."""
         self._inherited.update(arrays)
         self._unsure.update(arrays)
 
     @property
     def inherited(self) -> frozenset[ArrayId]:
-        """What md was found to run, as long as nothing was applied to it here."""
+        """The arrays from an earlier daemon to which no commit has been applied yet."""
         return frozenset(ArrayId(key) for key in self._inherited)
 
     @property
     def catching_up(self) -> list[str]:
-        """Inherited arrays that have not got the newest commit yet."""
+        """The inherited arrays that have a stored entry and still wait for their first apply."""
         return sorted(key for key in self._inherited if key in self._ledger.entries)
 
     @property
     def unknown(self) -> list[str]:
-        """Inherited arrays that no commit known here is about."""
+        """The inherited arrays for which this node has no entry."""
         return sorted(key for key in self._inherited if key not in self._ledger.entries)
 
     # --- persist -------------------------------------------------------------------------
@@ -115,13 +118,13 @@ class Replica:
     # --- apply ---------------------------------------------------------------------------
 
     def on_apply(self, sender: NodeId, msg: ApplyEntry) -> None:
-        """A committed entry: the whole state, so only the newest matters.
+        """Store and apply a committed entry. It has the whole state, so only the newest matters.
 
-        A spectator stores it, too: it may be a voter next, and its answer counts for that already.
+        A spectator stores it too, because its answer counts as a stored copy if it becomes a voter.
         """
         entry = msg.entry
         if entry.stamp <= self._gone.get(entry.key, ZERO):
-            return  # late word of an array that was given back
+            return  # a late message about an array that has been converted to plain md
         self._ledger.store(entry)
         self._ledger.note_projected(entry.key, msg.projected)
         if entry.stamp <= self.applied.get(entry.key, ZERO):
@@ -144,8 +147,11 @@ class Replica:
                 self.answer(sender, entry.key, msg.term, "", under_way=under_way.stamp)
 
     def _hasten(self, state: ArrayState | ClusterState, others: Others) -> None:
-        """The state may no longer show the failure that md waits for: the member can have been
-        removed or re-added since, and the last good member is never failed."""
+        """Emit `Hasten` if md may be waiting for a failed member and no other node is behind.
+
+        `state` need not show that failure. The member may have been removed or re-added since,
+        and the last good member is never failed.
+        """
         if not isinstance(state, ArrayState) or others is Others.BEHIND:
             return
         failed = (*_failed(state), *self._removed(state))
@@ -153,7 +159,7 @@ class Replica:
             self._env.emit(Hasten(state.uuid, failed, free=others is Others.DONE))
 
     def _removed(self, new: ArrayState) -> list[DeviceId]:
-        """Devices that md may still have here, and that are not members of the new state."""
+        """Return the devices that md may still have here, but that are not members of `new`."""
         old = self.states.get(new.uuid)
         attached = {m.device for m in old.members} if old is not None else set()
         attached.update(self._passed.get(new.uuid, ()), self._held_by.get(new.uuid, ()))
@@ -161,14 +167,14 @@ class Replica:
 
     def _start(self, entry: Entry) -> None:
         if entry.key in self._leaving:
-            return  # what it is to be is known once the array has stopped
+            return  # `_goes_on` applies the entry once the stop has ended
         if entry.key == CLUSTER_KEY or self._stays_out(entry.key):
             self.on_applied(Applied(entry.key, entry.stamp, ""))
         else:
             self._env.emit(Apply(entry))
 
     def take_gone(self, gone: tuple[Gone, ...]) -> list[ArrayId]:
-        """Arrays that were released: nothing up to then counts any more. Those new here."""
+        """Record the tombstones of released arrays, and return the newly released arrays."""
         new = [g for g in gone if self._gone.get(g.array, ZERO) < g.stamp]
         self._gone = {g.array: g.stamp for g in gone}
         for one in new:
@@ -177,11 +183,11 @@ class Replica:
         return [g.array for g in new]
 
     def is_gone(self, array: ArrayId) -> bool:
-        """And has not come again, as a new one, since."""
+        """Return whether the array was released and has not been adopted again since."""
         return array in self._gone and self._newest(array) <= self._gone[array]
 
     def _forget(self, gone: Gone) -> None:
-        """Whoever missed its last commits (a spectator: nothing waits for it) stops it now."""
+        """Drop a released array, and stop it if it still runs here, as it can on a spectator."""
         array = gone.array
         state = self.states.get(array)
         if state is not None and state.running:
@@ -195,7 +201,7 @@ class Replica:
         self._digest = None
 
     def _newest(self, array: ArrayId) -> Stamp:
-        """What is known of it here, applied or not: one that came again counts, too."""
+        """Return the array's newest version that is stored, applied or being applied here."""
         under_way = self._applying.get(array)
         stored, applied = self._ledger.stamp(array), self.applied.get(array, ZERO)
         return max(stored, applied, under_way.stamp if under_way else ZERO)
@@ -211,15 +217,14 @@ class Replica:
         return key in self._applying
 
     def apply_again(self, entry: Entry) -> None:
-        """Hand the entry that was applied last to the driver once more."""
+        """Hand the last applied entry to the driver once more."""
         self._applying[entry.key] = entry
         self._start(entry)
 
     def on_applied(self, ev: Applied) -> None:
-        """The driver is done."""
         entry = self._applying.get(ev.key)
         if entry is None or entry.stamp != ev.stamp:
-            return  # a newer one is under way, it will answer for both
+            return  # a newer entry is being applied, and its result will cover both
         if ev.problem:
             self.problems[ev.key] = ev.problem
             return
@@ -247,21 +252,21 @@ class Replica:
     def answer(
         self, writer: NodeId, key: str, term: int, problem: str, *, under_way: Stamp = ZERO
     ) -> None:
-        """Tell the writer how far this node is with an entry."""
+        """Send the writer the version that this node has applied, and any problem."""
         applied = self.applied.get(key, ZERO)
         self._env.send(writer, ApplyAck(term, key, applied, problem, under_way))
 
     @property
     def digest(self) -> int:
-        """63 bits over everything applied and released; equal digests: nothing to catch up."""
+        """A hash of all applied and unblocked versions, by which the writer detects a lag."""
         if self._digest is None:
             self._digest = digest(self.applied, self.released)
         return self._digest
 
-    # --- failures and release -------------------------------------------------------------
+    # --- member failures and unblocking writes --------------------------------------------
 
     def _note_start(self, new: ArrayState) -> None:
-        """A started array holds its writes until the release: others may still apply a failure."""
+        """Note if `new` starts the array here, in which case its writes wait for `Release`."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
             self._starting.discard(new.uuid)
@@ -270,7 +275,7 @@ class Replica:
             self._starting.add(new.uuid)
 
     def _note_failures(self, new: ArrayState) -> None:
-        """Members whose use ends with this state: md holds writes until they are unblocked."""
+        """Note the members that `new` drops. md blocks writes until those members are unblocked."""
         old = self.states.get(new.uuid)
         if self._env.me not in new.running:
             self._held_by.pop(new.uuid, None)
@@ -282,35 +287,34 @@ class Replica:
             self._held_by.setdefault(new.uuid, set()).add(device)
 
     def newest(self, array: ArrayId) -> ArrayState | None:
-        """As far as it is known here, applied or not."""
+        """Return the array's newest stored state, which may be neither committed nor applied."""
         return self._ledger.array(array)
 
     def note_failed(self, array: ArrayId, device: DeviceId) -> None:
-        """md failed a member here by itself: its writes are held."""
+        """Note that md has failed a member by itself, and is blocking writes because of it."""
         self._note_waiting(array)
         self._held_by.setdefault(array, set()).add(device)
         if array in self._unlocking:
             self._unlocking[array] = 0
         if self.released.get(array, ZERO) == self.applied.get(array):
-            self._unlock(array)  # it was committed before md noticed
+            self._unlock(array)  # the failure may have been committed before md noticed it
 
     def give_up(self, array: ArrayId, device: DeviceId) -> None:
-        """The member cannot be failed (the last good one): its held writes fail instead."""
+        """Let the blocked writes fail, because the last good member cannot be set faulty."""
         if device in self._held_by.get(array, set()):
             self._held_by[array].discard(device)
             self._begin_unlocking(array, {device})
 
     def follows(self, array: str) -> bool:
-        """Whether md here is brought to each new state: not while it is being left, however long
-        somebody keeps it open."""
+        """Return whether commits are applied to the array. They are not while it is stopping."""
         return array not in self._leaving
 
     def leaving(self, array: ArrayId) -> None:
-        """The array is about to be left: nothing is applied to it until that is done."""
+        """Apply nothing to the array until `left` or `kept` reports the result of its stop."""
         self._leaving.add(array)
 
     def left(self, array: ArrayId) -> None:
-        """The array no longer runs here."""
+        """Drop the local state of an array that has stopped on this node."""
         self.states.pop(array, None)
         self._changed.append(array)
         self._held_by.pop(array, None)
@@ -322,7 +326,7 @@ class Replica:
         self._goes_on(array)
 
     def kept(self, array: ArrayId) -> None:
-        """The array was to be left, and runs on after all."""
+        """Resume applying commits to an array that keeps running because it is in use."""
         self._goes_on(array)
 
     def _goes_on(self, array: ArrayId) -> None:
@@ -333,20 +337,20 @@ class Replica:
 
     @property
     def busy(self) -> bool:
-        """Whether md is brought to a state, stops an array, or runs what none was applied to."""
+        """Whether any array is being applied or stopped, or is inherited and not yet applied."""
         return bool(self._applying or self._leaving or self._inherited)
 
     def runs(self, state: ArrayState) -> bool:
-        """Whether this life runs the array."""
+        """Return whether `state` lists this incarnation, and the array has an applied state."""
         return self._env.me in state.running and state.uuid in self.states
 
     @property
     def running(self) -> list[ArrayId]:
-        """The arrays that this life runs, as was applied here."""
+        """The arrays that this incarnation runs, according to the applied states."""
         return [state.uuid for state in self.states.values() if self.runs(state)]
 
     def failures_pending(self, array: ArrayId) -> bool:
-        """Whether writes of this array are held by a failure here."""
+        """Return whether a member failure may be blocking the array's writes on this node."""
         if array in self._unlocking or array in self._unsure:
             return True
         return bool(self._held_by.get(array))
@@ -356,7 +360,7 @@ class Replica:
         return pending or self._drops_a_member(array)
 
     def _drops_a_member(self, array: str) -> bool:
-        """In the entry being applied: md blocks writes from that step on, even if a later fails."""
+        """Return whether the entry being applied drops a member, which blocks writes at once."""
         entry, before = self._applying.get(array), self.states.get(array)
         if entry is None or before is None or not isinstance(entry.state, ArrayState):
             return False
@@ -365,25 +369,25 @@ class Replica:
         return dropped and self.runs(before) and self.runs(entry.state)
 
     def _note_waiting(self, array: ArrayId) -> None:
-        """Before anything that may block writes."""
+        """Record when writes began to block. Call this before any step that may block them."""
         if not self._writes_wait(array) or array not in self._waiting_since_ms:
             self._waiting_since_ms[array] = self._env.now_ms
 
     def unreleased(self) -> list[tuple[str, int]]:
-        """The arrays whose writes wait for a Release, and for how long they have."""
+        """Return each array whose writes wait for a `Release`, with the wait so far in ms."""
         since = self._waiting_since_ms.items()
         return [(key, self._env.now_ms - at_ms) for key, at_ms in since if self._writes_wait(key)]
 
     def lacks_last_copy(self, array: ArrayId) -> bool:
-        """Whether the entry being applied has some data only on members that failed here."""
+        """Return whether the entry being applied has some data only on members that failed here."""
         entry = self._applying.get(array)
         if entry is None or not isinstance(entry.state, ArrayState):
             return False
         return not survives_without(entry.state, *self._held_by.get(array, ()))
 
     def in_use(self, array: ArrayId, device: DeviceId) -> bool:
-        """Whether md here has the device as a good member, or its failure was not released yet."""
-        if array in self._unsure and array in self._ledger.entries:  # also before the first apply
+        """Return whether the local md uses the member, or still blocks writes for its failure."""
+        if array in self._unsure and array in self._ledger.entries:  # md may be using any member
             return True
         state = self.states.get(array)
         if state is None or self._env.me not in state.running:
@@ -393,7 +397,7 @@ class Replica:
         return good or device in self._held_by.get(array, set())
 
     def possibly_in_use(self, state: ArrayState) -> set[DeviceId]:
-        """Failed members whose failure some node may not have applied."""
+        """Return the failed members whose failure some node may not have applied."""
         array = state.uuid
         held = set(self._held_by.get(array, ()))
         runs = array in self.states and self.runs(self.states[array])
@@ -412,7 +416,7 @@ class Replica:
         self._try_release(msg.key)
 
     def may_release(self, key: str) -> bool:
-        """Only the writer's word releases, never the node's own apply."""
+        """Return whether the writer's `Release` covers the version that this node has applied."""
         return self._release_to.get(key, ZERO) >= self.applied.get(key, ZERO) > ZERO
 
     def _try_release(self, key: str) -> None:
@@ -426,7 +430,7 @@ class Replica:
         self._unlock(key)
 
     def _unlock(self, key: str) -> None:
-        """-blocked on every failed member whose failure is committed and released."""
+        """Unblock each failed member whose failure all nodes have applied, and resume writes."""
         state = self.states.get(key)
         if state is None:
             return
@@ -457,11 +461,11 @@ class Replica:
         self._env.emit(SampleStates(array))
 
     def on_sampled(self, ev: Sampled) -> None:
-        """Two clean samples, a gap apart, and the held writes go on."""
+        """Resume writes after two consecutive clean samples, or else schedule another sample."""
         left = max(self._samples_asked.get(ev.array, 0) - 1, 0)
         self._samples_asked[ev.array] = left
         if ev.array not in self._unlocking or left:
-            return  # asked for before the latest -blocked
+            return  # the array is not being unblocked, or the sample predates the latest `Unblock`
         clean = self._unlocking[ev.array] = self._unlocking[ev.array] + 1 if ev.clean else 0
         waits = self._held_by.get(ev.array) or ev.array in self._starting
         if clean >= 2 and not waits:
@@ -484,7 +488,7 @@ def _failed(state: ArrayState) -> tuple[DeviceId, ...]:
 
 
 def digest(applied: dict[str, Stamp], released: dict[str, Stamp]) -> int:
-    """A 63-bit hash of two vectors of stamps."""
+    """Return a 63-bit hash of the applied and the unblocked version of every entry."""
     h = hashlib.blake2b(digest_size=8)
     for vector in (applied, released):
         for key in sorted(vector):

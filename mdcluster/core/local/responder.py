@@ -1,11 +1,11 @@
-"""What this node does in a writer's rounds: prepare devices, probe a member (see rounds.py).
+"""This node's part in the writer's prepare and probe rounds (`rounds.py`).
 
-Rules of this file: an answer goes to the writer that asked, in its term. What was prepared for a
-writer of an earlier term is not undone on hearing another one: the earlier one may have had it
-committed; the new one commits every entry again, and that tells. A stop (or the end of writing)
-that was prepared long ago is answered once more: its writer may have given it up, and the word of
-that got lost. A member whose failure was not released here is not claimed again before it is: md
-could not take it, and no release would come of a state in which it has not failed.
+* A reply goes to the writer that asked, in that writer's term.
+* A change of writer does not undo a preparation, which the old writer may have committed. The new
+  writer commits every entry again, and that settles the outcome.
+* A stop or read-only round is answered again after a while, in case its `Abandon` was lost.
+* A member is not claimed again while its failure still blocks writes here. md could not add it,
+  and a state in which the member has not failed would never unblock those writes.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ SPECTATOR = "its daemon started as a spectator; restart it once clusterips lists
 
 
 class Responder:
-    """The rounds this node takes part in, by op: who asked, in which term."""
+    """Answers the writer's `Prepare` and `Probe` requests."""
 
     def __init__(
         self,
@@ -38,14 +38,14 @@ class Responder:
         in_use: Callable[[ArrayId, DeviceId], bool],
         spectator: Callable[[], bool],
     ) -> None:
-        """in_use: whether md here still has it as a good member, or holds writes of its failure.
-        spectator: by the clusterips of this node, whatever vote it has, or has yet."""
+        """`in_use` tells whether md still uses a member or blocks writes for it. `spectator` tells
+        whether the local clusterips lists this node as a spectator, even if it still has a vote."""
         self._env = env
         self._in_use = in_use
         self._spectator = spectator
         self._departures = departures
         self._feeding = feeding
-        self._asked_by: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, pause in ms
+        self._asked_by: dict[int, tuple[NodeId, int, int]] = {}  # writer, term, split pause in ms
         self.pauses = SplitPauses(env)
         self._newest: dict[ArrayId, Prepare] = {}
 
@@ -61,10 +61,10 @@ class Responder:
             self._env.send(sender.node, PrepareReply(msg.term, msg.op, problem, (), ()))
             return
         if any(claim.nonce and self._in_use(msg.array, claim.device) for claim in msg.claims):
-            return  # asked again; the commit, or the release, is on its way
+            return  # the writer will retry, and a commit or `Release` will free the member
         pause_ms = self.pauses.length_ms(msg.array)
         if pause_ms is None and not (msg.claims or msg.stopping or msg.readonly):
-            return  # asked again once writes have resumed
+            return  # a split still blocks writes, so wait for the writer's retry
         self._note(msg.op, sender.node, msg.term, pause_ms or 0)
         if msg.stopping or msg.readonly:
             self._env.after((TIMER, str(msg.op)), 2 * self._env.timing.prepare_deadline_ms)
@@ -84,7 +84,10 @@ class Responder:
         )
 
     def _is_overtaken(self, msg: Prepare) -> bool:
-        """A late stop would stop a restarted array; any late round would cancel a prepared stop."""
+        """Return whether to ignore `msg` because a newer round of the array has been seen.
+
+        A late stop would stop a restarted array, and any late round would cancel a prepared stop.
+        """
         known = self._newest.pop(msg.array, msg)
         newest = self._newest[msg.array] = known if known.op > msg.op else msg
         if len(self._newest) > ROUNDS_MAX:
@@ -98,14 +101,14 @@ class Responder:
             return SPECTATOR
         why = self._departures.left.get(msg.array)
         if why is not None and msg.stopping:
-            # A stop counts as clean, and would drop the resync of its unfinished writes.
+            # A committed stop counts as clean, and would drop the resync of unfinished writes.
             return f"this node is still leaving the array ({why}); try again"
         if why is not None and not (msg.stopping or msg.readonly or msg.named):
             cure = mdcadm("--assemble", "--local", msg.array)
             return f"this node left the array ({why}); run {cure} on it, or restart its daemon"
         opens = bool(msg.claims) and not any(claim.nonce for claim in msg.claims)
         if opens and self._departures.still_runs(msg.array):
-            # A write from before its fence could be acknowledged, though a resync has undone it.
+            # A write from before the node was fenced could be acknowledged after a resync undid it.
             return STILL_RUNS
         return ""
 
@@ -136,14 +139,14 @@ class Responder:
             del self._asked_by[next(iter(self._asked_by))]
 
     def on_timer(self, op: int) -> None:
-        """A stop, or an end of writing, that nothing came of, as far as is known here."""
+        """Repeat the reply to a stop or read-only round, so that a lost `Abandon` is resent."""
         asked_by = self._asked_by.get(op)
         if asked_by is not None:
             self._env.send(asked_by[0], PrepareReply(asked_by[1], op, "", (), ()))
             self._env.after((TIMER, str(op)), 2 * self._env.timing.prepare_deadline_ms)
 
     def forget_before(self, term: int) -> None:
-        """Nobody waits for answers to an earlier writer any more."""
+        """Drop the rounds of earlier terms, whose writers no longer wait for replies."""
         for op, (_, asked_in, _) in list(self._asked_by.items()):
             if asked_in < term:
                 del self._asked_by[op]

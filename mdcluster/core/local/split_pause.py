@@ -1,4 +1,4 @@
-"""Measures how long a split suspends writes on this node."""
+"""Measurement of how long a split suspends writes on this node."""
 
 from dataclasses import dataclass
 
@@ -14,7 +14,7 @@ class _Pause:
 
 
 class SplitPauses:
-    """From the Apply that drops the member to the Activate that lets writes continue."""
+    """Times each split from the `Apply` that drops the member to the `Activate` that follows."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -32,6 +32,6 @@ class SplitPauses:
                 pause.ended_ms = self._env.now_ms
 
     def length_ms(self, array: ArrayId) -> int | None:
-        """None while writes are still suspended; 0 if the array is not being split."""
+        """Return the pause's length; None while it lasts, and 0 if the array is not being split."""
         pause = self._pauses.get(array, _Pause(0, 0))
         return None if pause.ended_ms is None else pause.ended_ms - pause.began_ms

@@ -1,4 +1,4 @@
-"""What --why says about a missing quorum, beyond the hosts that are not reached."""
+"""The explanation of a missing quorum in `mdcadm --why`, including the witness's part in it."""
 
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class Shortfall(NamedTuple):
-    """hosts: how many more are needed. cause, ends: appended to the texts of the wait."""
+    """The number of `hosts` that a quorum lacks, and additions to a wait's `text` and `ends`."""
 
     hosts: int
     cause: str = ""
@@ -20,7 +20,7 @@ class Shortfall(NamedTuple):
 
 
 def shortfall(node: "Node", up: set[NodeId]) -> Shortfall | None:
-    """None if these nodes can elect a writer."""
+    """Return the shortfall of votes, or None if the nodes in `up` can elect a writer."""
     cluster = node.ledger.cluster
     votes, witness = votes_of(cluster), cluster.witness
     hosts = len(votes) // 2 + 1 - sum(vote in up for vote in votes)

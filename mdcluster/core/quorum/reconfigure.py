@@ -1,7 +1,9 @@
-"""Brings the committed witness in line with the nodes' settings, one vote at a time.
+"""Adding, replacing and removing the witness, to match the nodes' settings.
 
-* The witness is added, replaced or removed once every voter that the writer hears asks for it.
-* It gains a vote only while all of them see the writer's heartbeats on it.
+* The witness's votes change by one per commit, so consecutive quorums intersect.
+* The witness is added, replaced or removed once every voter that the writer hears asks for that.
+* It gains a vote only while those voters all see the writer's heartbeats on it, which rules out a
+  cloned disk.
 * With a witness, the voters never change to a set whose quorum is out of reach.
 """
 
@@ -21,11 +23,11 @@ if TYPE_CHECKING:
 
 
 class WitnessSetup:
-    """Followers report with each heartbeat; the writer proposes."""
+    """Reports this node's witness settings with each heartbeat. On the writer, proposes changes."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
-        # None until the shell has spoken, so that a starting node asks for no removal.
+        # This is None until the settings are read, so that a starting node requests no removal.
         self.configured: WitnessConfigured | None = None
         self._reports: dict[NodeId, WitnessReport] = {}
 
@@ -36,7 +38,7 @@ class WitnessSetup:
         self._reports[sender.node] = msg
 
     def _own_report(self) -> WitnessReport | None:
-        """None in a cluster that neither has nor wants a witness."""
+        """Return this node's report, or None if no witness is committed or configured."""
         node, configured = self._node, self.configured
         present = node.ledger.cluster.witness
         if configured is None or configured.problem:
@@ -52,7 +54,7 @@ class WitnessSetup:
         if report := self._own_report():
             self._node.env.send(writer, report, urgent=True)
 
-    # --- the writer ------------------------------------------------------------------------
+    # --- on the writer ---------------------------------------------------------------------
 
     def _live_reports(self, own: WitnessReport) -> dict[str, WitnessReport | None]:
         node = self._node
@@ -98,7 +100,7 @@ class WitnessSetup:
         return "" if ledger.cluster.witness else witness_problem(len(ledger.entries) - 1)
 
     def in_reach(self, cluster: ClusterState) -> bool:
-        """Whether the writer would keep its quorum under this voter set."""
+        """Return whether the writer would keep its quorum under the voter set of `cluster`."""
         node = self._node
         if cluster.witness is None:
             return True
@@ -109,7 +111,7 @@ class WitnessSetup:
 
     @property
     def warning(self) -> str:
-        """Why the witness is not as configured, or would not serve every node; else ''."""
+        """Why the witness differs from the settings or cannot serve every node; otherwise ''."""
         node, own = self._node, self._own_report()
         cluster = node.ledger.cluster
         if self.configured is not None and self.configured.problem:

@@ -1,4 +1,4 @@
-"""What a witness stores: one record per node, written by that node alone."""
+"""The data on a witness. Each node has one record there, which no other node writes."""
 
 from dataclasses import dataclass
 
@@ -7,23 +7,18 @@ from mdcluster.core.model import U32, Entry, NodeId, Stamp
 
 @dataclass(frozen=True, slots=True)
 class WitnessRecord:
-    """A node's promise and lease.
-
-    term: the highest it has campaigned or led in. lease_ms: how long others must see this record
-    unchanged before the witness votes for them; 0 once the node has stepped down. sent_ms: the
-    node's own clock, which only serves to make each renewal differ from the last.
-    """
+    """A node's term and lease, as stored on the witness."""
 
     node: NodeId
     name: str
-    term: U32
-    lease_ms: int
-    sent_ms: int
+    term: U32  # the highest term that the node has written here; it never decreases
+    lease_ms: int  # how long candidates must see this record unchanged; 0 after stepping down
+    sent_ms: int  # the node's clock, which only makes each renewal differ from the last
 
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The whole ledger of the writer of `term`."""
+    """All entries of the writer of `term`, as stored on the witness."""
 
     term: U32
     entries: tuple[Entry, ...]

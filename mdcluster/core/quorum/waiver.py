@@ -1,11 +1,12 @@
-"""Two voters, no witness: the survivor continues once an administrator declares the other dead.
+"""`--continue-without`: the survivor of two voters continues after its peer is declared dead.
 
-Each commit of such a pair is on both nodes, so the dead node's vote would add nothing: this node
-casts it instead. The waiver lives in memory and ends when the peer connects. The voter set stays as
-it is, so the peer can do nothing alone and rejoins as after any outage.
+Without a witness, every commit of such a pair is on both nodes. The survivor therefore lacks
+nothing, and can safely cast the dead peer's vote. The waiver is kept only in memory and ends when
+the peer connects. The voter set is unchanged, so a returning peer can do nothing without the
+survivor's vote, which carries the newer commits.
 
-The shell first checks on the members that the peer has not itself continued alone
-(mdcluster/members/survivor.py). docs/adr/0018-continue-without.md has the argument.
+The daemon first checks on the members that the peer has not continued alone as well
+(`members/survivor.py`). docs/adr/0018-continue-without.md has the full argument.
 """
 
 from typing import TYPE_CHECKING
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def sole_peer(cluster: ClusterState, me: NodeId) -> NodeId | None:
-    """The other voter, if there are two and no witness that it could continue with."""
+    """Return the other voter of a two-voter cluster without a witness, or else None."""
     bound = {voter.node for voter in cluster.voters if voter.node is not None}
     if cluster.witness is not None or len(bound) != 2 or me not in bound:
         return None
@@ -44,8 +45,10 @@ class Waiver:
         return sole_peer(cluster, self._node.me.node) == self.peer
 
     def _owns(self, term: int) -> bool:
-        """One node continues alone in even terms, the other in odd ones. If both were made to,
-        the higher term then prevails when they meet, as in any election."""
+        """Return whether this node may win `term` alone. One node has the even terms, one the odd.
+
+        If both nodes continued alone, their terms differ, and the higher wins when they meet.
+        """
         assert self.peer is not None
         return term % 2 == (self._node.me.node > self.peer)
 
@@ -56,7 +59,7 @@ class Waiver:
         return self.peer in node.membership.up or not self._covers(voters)
 
     def tend(self) -> None:
-        """After every step: answer in the peer's place."""
+        """Vote and acknowledge in the dead peer's place. This runs after every step."""
         node, peer = self._node, self.peer
         if peer is None:
             return
@@ -80,7 +83,7 @@ class Waiver:
             self._acknowledge(peer)
 
     def _acknowledge(self, peer: NodeId) -> None:
-        """Only as the last ack of a commit, and never as a copy that a voter change may rely on."""
+        """Acknowledge locally stored entries for the peer, without counting it as having a copy."""
         node = self._node
         for track in list(node.commits.tracks.values()):
             stored = track.stage is Stage.REPLICATING and node.me.node in track.acks

@@ -1,17 +1,23 @@
-"""The witness as a voter: turns reads and writes of passive storage into votes and acks.
+"""The witness as a voter: reads and writes of passive storage become votes and acknowledgements.
 
-Each access writes this node's record and then reads all records (Gafni and Lamport, "Disk Paxos",
-2003), so of two nodes at least one sees the other. docs/adr/0017-witness.md has the argument.
+Each access writes this node's record and then reads all records, so of any two accesses at least
+one sees the other (Gafni and Lamport, "Disk Paxos", 2003). A node has one access in flight per
+witness, however long that takes. There are two rules:
 
-* The witness votes for a candidate if no other record has reached its term and every other lease
-  has been seen unchanged for its whole length. The vote carries the newest snapshot.
+* The witness votes for a candidate if no other record has reached its term, and every other lease
+  was seen unchanged for its whole length. The vote carries the newest snapshot of the entries.
 * It acknowledges a writer's heartbeat round and snapshot if no record has a higher term.
-* A writer that has needed the witness for `NEEDED_MS` claims a long lease there, which
-  outlasts a path failover. The witness then counts for every heartbeat round that this covers.
-* While the hosts have a quorum by themselves, the writer skips most heartbeats there: each costs
-  I/O, and etcd keeps a revision of it. It still stores each commit, and resumes after one missed
-  round.
-* A node has one access in flight per witness, however long that takes.
+
+These give the witness the properties of any voter (docs/adr/0017-witness.md). It votes once per
+term, because one of two candidates sees the other. An acknowledged writer did not see the
+candidate's term, so the candidate sees that writer's write. The vote therefore carries every
+acknowledged entry, and waits until every acknowledged lease has ended.
+
+A writer that has needed the witness for `NEEDED_MS` claims a long lease, which outlasts a path
+failover. The witness then counts for every heartbeat round that the long lease covers.
+
+While the hosts alone form a quorum, the writer skips most heartbeats on the witness, since each
+costs I/O and an etcd revision. It still stores each commit, and resumes after one missed round.
 """
 
 from dataclasses import dataclass, field, replace
@@ -30,18 +36,18 @@ if TYPE_CHECKING:
 
 TIMER = "witness"
 IDLE_HEARTBEATS = 4
-"""A follower that hears its writer reads the witness this rarely, to report on its health. The
-writer renews its record on an unneeded quorum disk as rarely."""
+"""Heartbeats between two reads of the witness by a follower that hears its writer, and between two
+renewals by a writer that does not need its quorum disk."""
 NEEDED_MS = 6000
 SPARSE_HEARTBEATS = 40
-"""The writer renews its record on an unneeded etcd this rarely."""
+"""Heartbeats between two renewals by a writer that does not need its etcd witness."""
 SPARSE_SINCE = 5
-"""The feature level from which followers expect that."""
+"""The feature level from which followers expect the writer to skip renewals."""
 
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """The state that an access is made for; its result counts for nothing else."""
+    """The node's state when a witness access began. The result is valid only for that state."""
 
     role: Role
     term: int
@@ -51,33 +57,33 @@ class Intent:
 
 @dataclass(slots=True)
 class Link:
-    """This node's dealings with one witness."""
+    """The state of this node's accesses to one witness."""
 
-    intent: Intent | None = None  # of the latest access
+    intent: Intent | None = None  # the node's state at the latest access
     began_ms: int = 0
     busy: bool = False
-    fetch: bool = False  # the latest access reads the snapshot too
+    fetch: bool = False  # the latest access also reads the snapshot
     error: str = ""
     slow: bool = False  # the last access took too long to sustain a lease
-    lease_until_ms: int = 0  # claimed there and not yet released
+    lease_until_ms: int = 0  # the end of the lease in this node's record; 0 once it is given up
     acked_term: int = 0
-    # Each other node's record, and when it was first read.
+    # Each other node's record, and the time at which that version of it was first read.
     seen: dict[NodeId, tuple[WitnessRecord, int]] = field(default_factory=dict)
-    renewed: set[NodeId] = field(default_factory=set)  # whose record was seen to change
-    long_lease: bool = False  # the latest access claims one
-    promised_until_ms: int = 0  # by a long lease of `acked_term`
+    renewed: set[NodeId] = field(default_factory=set)  # nodes whose record was seen to change
+    long_lease: bool = False  # the latest access claims a long lease
+    promised_until_ms: int = 0  # the end of the long lease acknowledged in `acked_term`
 
 
 class WitnessVoter:
-    """Idle unless the cluster entry names a witness."""
+    """Casts the witness's votes for this node. It is idle unless the cluster has a witness."""
 
     def __init__(self, node: "Node") -> None:
         self._node = node
         self._env = node.env
         self._links: dict[NodeId, Link] = {}
         self._failing = False
-        self._spared_ms = 0  # when this node last did not need the witness for its lease
-        self._dense_until_ms = 0  # no heartbeat is skipped before
+        self._spared_ms = 0  # the last time at which this node did not need the witness
+        self._dense_until_ms = 0  # no heartbeat on the witness is skipped before this time
 
     @property
     def _link(self) -> Link | None:
@@ -87,7 +93,7 @@ class WitnessVoter:
     # --- accesses --------------------------------------------------------------------------
 
     def tend(self) -> None:
-        """After every step: begin an access if one is due."""
+        """Begin an access to the witness if one is due. This runs after every step."""
         witness = self._node.ledger.cluster.witness
         if witness is None or not self._node.election.is_voter:
             return
@@ -105,21 +111,21 @@ class WitnessVoter:
         else:
             link.intent, link.began_ms, link.busy = intent, self._env.now_ms, True
             link.long_lease = self._is_needed_for_long(intent)
-            link.promised_until_ms *= link.long_lease  # a shorter record replaces the promise
+            link.promised_until_ms *= link.long_lease  # writing a short lease cancels the long one
             free = intent.role is Role.PRE_CANDIDATE and self._lease_holder(link) is None
             record, link.fetch = self._record(link, intent), free or intent.role is Role.CANDIDATE
             self._env.emit(AccessWitness(witness.id, record, self._snapshot(intent), link.fetch))
 
     @property
     def _sparse_ms(self) -> int:
-        """The time between two renewals of the writer's record while it is not needed, or 0."""
+        """The interval between the writer's renewals on an unneeded witness; 0 skips none."""
         cluster = self._node.ledger.cluster
         assert cluster.witness is not None
         beats = SPARSE_HEARTBEATS if cluster.witness.kind == "etcd" else IDLE_HEARTBEATS
         return beats * self._env.timing.heartbeat_ms * (cluster.level >= SPARSE_SINCE)
 
     def _may_skip(self, link: Link, intent: Intent) -> bool:
-        """Only a heartbeat that brings nothing new, and only after a calm `_sparse_ms`."""
+        """Return whether to skip this access: no entry changed, and hosts have sufficed lately."""
         now_ms, sparse_ms = self._env.now_ms, self._sparse_ms
         if intent.role is not Role.WRITER or not sparse_ms:
             return False
@@ -129,7 +135,7 @@ class WitnessVoter:
         return is_stored and self._dense_until_ms <= now_ms < link.began_ms + sparse_ms
 
     def _hosts_suffice(self) -> bool:
-        """A quorum of hosts has answered the last round, and each sees the writer's record."""
+        """Return whether a quorum of hosts has just answered, and all see the writer's record."""
         node, env = self._node, self._env
         cluster = node.ledger.cluster
         assert cluster.witness is not None
@@ -138,8 +144,10 @@ class WitnessVoter:
         return is_quorum(cluster, hosts, env.names) and node.witness_setup.is_verified
 
     def _is_needed_for_long(self, intent: Intent) -> bool:
-        """A long lease delays this writer's successor. So it is not claimed in a short cut, nor
-        while the other live hosts could elect one."""
+        """Return whether to claim a long lease, which would delay this writer's successor.
+
+        None is claimed during a short outage, or while the other live hosts could elect a writer.
+        """
         node, env = self._node, self._env
         cluster, others = (
             node.ledger.cluster,
@@ -172,7 +180,7 @@ class WitnessVoter:
         now_ms, pause_ms = self._env.now_ms, self._env.timing.heartbeat_ms
         heard_ms = self._node.election.heard_ms
         if intent.role is Role.WRITER and not link.error:
-            return False  # the next heartbeat changes the intent
+            return False  # the next heartbeat round will trigger an access
         if intent.role is Role.FOLLOWER and heard_ms is not None and now_ms - heard_ms <= pause_ms:
             pause_ms *= IDLE_HEARTBEATS
         return now_ms - link.began_ms >= pause_ms
@@ -180,7 +188,7 @@ class WitnessVoter:
     def _record(self, link: Link, intent: Intent) -> WitnessRecord | None:
         env, lease_ms = self._env, 0
         if intent.role in (Role.WRITER, Role.CANDIDATE):
-            # A lease claimed under longer timings may still be running.
+            # Never shorten the lease, since one claimed under longer timings may still be running.
             link.lease_until_ms = max(link.lease_until_ms, env.now_ms + env.timing.sticky_ms)
             lease_ms = link.lease_until_ms - env.now_ms
             if link.long_lease:
@@ -215,17 +223,17 @@ class WitnessVoter:
         if link is not self._link or intent.term != self._node.ledger.term:
             return
         if intent.role is Role.CANDIDATE:
-            self._vote(link, ev, intent.term)  # a late vote counts too
+            self._vote(link, ev, intent.term)  # this counts even if the campaign has timed out
         elif role is Role.PRE_CANDIDATE:
             self._pre_vote(link, ev)
         elif role is intent.role is Role.WRITER:
             self._acknowledge(link, ev, intent)
 
-    # --- its votes -------------------------------------------------------------------------
+    # --- votes and acknowledgements --------------------------------------------------------
 
     @staticmethod
     def _lease_holder(link: Link) -> WitnessRecord | None:
-        """Another node whose lease may have been running when the latest access began."""
+        """Return another node's record if its lease may have run when the latest access began."""
         for record, since_ms in link.seen.values():
             if record.lease_ms and link.began_ms < since_ms + record.lease_ms:
                 return record
@@ -240,7 +248,10 @@ class WitnessVoter:
         return any(record.term >= term for record, _ in link.seen.values())
 
     def _is_outvoted(self, ev: WitnessAccessed) -> bool:
-        """Under a newer voter set. Else a removed node would raise its term without end."""
+        """Return whether the snapshot has a newer voter set in which this node cannot win.
+
+        Without this check, a removed node would raise its term without end.
+        """
         return any(
             isinstance(entry.state, ClusterState)
             and entry.stamp > self._node.ledger.stamp(entry.key)
@@ -280,10 +291,10 @@ class WitnessVoter:
         for entry in intent.entries:
             commits.on_replicate_ack(ev.witness, ReplicateAck(intent.term, entry.key, entry.stamp))
 
-    # --- its health ------------------------------------------------------------------------
+    # --- health ----------------------------------------------------------------------------
 
     def _overdue(self, link: Link) -> bool:
-        """A lease must outlast the access that won it and the one that renews it."""
+        """Return whether the access took over half a lease. A lease must outlast two accesses."""
         return self._env.now_ms - link.began_ms > self._env.timing.lease_usable_ms // 2
 
     @property
@@ -304,7 +315,7 @@ class WitnessVoter:
 
     @property
     def shows_writer(self) -> bool:
-        """Whether the writer's heartbeats arrive there: not so on a copy of the witness."""
+        """Whether the writer's heartbeats are visible on the witness. A clone shows none."""
         link, election, term = self._link, self._node.election, self._node.ledger.term
         if link is None or self.problem or election.writer is None:
             return False
