@@ -1,4 +1,4 @@
-"""Notices when other programs are waiting for the CPUs of a small host."""
+"""Detection of other programs that are waiting for the CPUs of a small host."""
 
 import asyncio
 import os
@@ -6,13 +6,13 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 SMALL_HOST_CPUS: Final = 3
-"""The daemon and md's sync use about one CPU, which leaves enough on a larger host."""
+"""The daemon and md's sync use about one CPU together, so a host with more CPUs is not watched."""
 SAMPLE_S: Final = 1.0
 NEGLIGIBLE: Final = 0.1
 
 
 class CpuTicks(NamedTuple):
-    """Of all CPUs since the boot. others: the user time of all programs but the daemon."""
+    """Ticks of all CPUs since boot. `others` is the user time of every program but the daemon."""
 
     total: float
     idle: float
@@ -32,7 +32,7 @@ def read_ticks() -> CpuTicks:
 
 
 async def watch_cpu_demand(on_change: Callable[[bool], None]) -> None:
-    """Reports whether CPU time is scarce, until it is cancelled. Returns on a large host."""
+    """Call `on_change` when CPU time becomes or stops being scarce. Do nothing on a large host."""
     if (os.cpu_count() or 1) > SMALL_HOST_CPUS:
         return
     before, was_scarce = read_ticks(), False

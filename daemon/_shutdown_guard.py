@@ -1,7 +1,7 @@
-"""`mdclusterd --guard-shutdown`: lets a host shut down although its arrays hold I/O.
+"""`mdclusterd --guard-shutdown`, which lets a host shut down although its arrays block I/O.
 
-systemd starts it when a shutdown begins. It does nothing while the arrays work, or return in time.
-Otherwise it ends all programs, and then fails the I/O of all arrays.
+systemd starts the guard when a shutdown begins. The guard does nothing if the arrays work or
+recover in time. Otherwise it ends all programs and then fails the I/O of all arrays.
 """
 
 import logging
@@ -26,20 +26,20 @@ from mdcluster.md.kernel.sysfs import ArrayDir, external_arrays
 log = logging.getLogger("mdcluster.daemon")
 
 PATIENCE_S: Final = 30.0
-"""For so long, a shutdown waits for the storage or the quorum to return."""
+"""How long a shutdown waits for the storage or the quorum to return."""
 STUCK_S: Final = 10.0
 TERMINATE_S: Final = 15.0
-"""From SIGTERM to SIGKILL."""
+"""The delay between SIGTERM and SIGKILL."""
 LOOK_S: Final = 1.0
 KERNEL_SERVERS: Final = ("nfsd", "ksmbd", "target_core_mod", "nvmet")
-"""These modules answer clients without a process that could be ended."""
+"""Kernel modules that serve network clients without a process that the guard could kill."""
 _PROC: Final = Path("/proc")
 _PF_KTHREAD: Final = 0x00200000
 _IFF_UP: Final = 1
 
 
 class Durations:
-    """For how long things have been seen in every look."""
+    """Measures how long items have been present in consecutive samples."""
 
     def __init__(self) -> None:
         self._since_s: dict[Hashable, float] = {}
@@ -50,7 +50,7 @@ class Durations:
 
 
 def guard_shutdown(watchdog: Path | None) -> None:
-    """Returns when no array is left, or after SIGTERM."""
+    """Guard the shutdown until no array is running or SIGTERM arrives."""
     if _system_state() != "stopping":
         raise MdclusterError(
             "this host is not shutting down; mdcluster-shutdown.service runs --guard-shutdown"
@@ -63,7 +63,7 @@ def guard_shutdown(watchdog: Path | None) -> None:
     for array in external_arrays(KIND):
         with suppress(DriverError):
             for gate in gates_of(array):
-                gate.end_standby()  # systemd would flush its suspended device, and hang
+                gate.end_standby()  # systemd would hang flushing the gate's suspended park device.
 
 
 def _system_state() -> str:
@@ -75,8 +75,8 @@ def _system_state() -> str:
 
 
 def _is_stuck(last_call: threading.Event) -> bool:
-    """An array that holds I/O delays nobody unless some task sleeps on it. At the very end the
-    kernel itself would."""
+    """Wait, and return whether blocked array I/O stalls the shutdown. Blocked I/O counts only while
+    some task is in uninterruptible sleep, or after SIGTERM, when the kernel would wait next."""
     held, sleeping = Durations(), Durations()
     while arrays := [array for array in external_arrays(KIND) if _runs(array)]:
         is_last = last_call.wait(LOOK_S)
@@ -102,12 +102,12 @@ def _runs(array: ArrayDir) -> bool:
 def _holds_io(array: ArrayDir) -> bool:
     try:
         return holds_io(array)
-    except DriverError:  # it is being stopped
+    except DriverError:  # The array is being stopped.
         return False
 
 
 def _stat(task: Path) -> list[str]:
-    """The fields of proc_pid_stat(5) from the state on; none if the task has ended."""
+    """Return the proc_pid_stat(5) fields from the state onwards, or [] if the task has ended."""
     return attribute(task, "stat").rpartition(")")[2].split()
 
 
@@ -118,7 +118,7 @@ def _sleepers() -> Iterator[Path]:
 
 
 def _programs() -> Iterator[Path]:
-    """Not the daemon: it has to feed the watchdog until the others have ended."""
+    """Yield the processes to end. The daemon is spared so that it keeps feeding the watchdog."""
     for process in _PROC.glob("[0-9]*"):
         fields = _stat(process)
         is_ours = "/mdclusterd.service" in attribute(process, "cgroup")
@@ -128,7 +128,7 @@ def _programs() -> Iterator[Path]:
 
 
 def _end_programs() -> None:
-    """A killed task that sleeps on an array never returns to its program."""
+    """Kill all programs, so that none of them sees the I/O errors that the guard causes next."""
     programs, end_s = [*_programs()], time.monotonic() + TERMINATE_S
     for process in programs:
         with suppress(ProcessLookupError):
@@ -147,12 +147,12 @@ def _end_programs() -> None:
 
 
 def _abandon_arrays(watchdog: Path | None, last_call: threading.Event) -> None:
-    """Later writes, such as those of an unmount, can make md wait again."""
+    """Fail all array I/O repeatedly, since later writes (an unmount's) can block md again."""
     abandonment, looks_left = Abandonment(external_arrays(KIND)), 3
     while looks_left:
         if abandonment.advance() and watchdog is not None:
-            # The host can do no more harm, and a reset would turn a power-off into a reboot.
-            with suppress(MdclusterError, OSError):  # the daemon has not closed it yet
+            # No write can reach a member now, and a reset would turn a power-off into a reboot.
+            with suppress(MdclusterError, OSError):  # The daemon may still have the watchdog open.
                 WatchdogDevice(watchdog, 0).close(stop=True)
                 watchdog = None
         looks_left -= last_call.is_set()

@@ -31,7 +31,7 @@ _COMMANDS = {
 
 
 class Bundle:
-    """snapshot: this node's status, and the details of all arrays."""
+    """Builds the bundle's files. `snapshot` returns this node's status and all array details."""
 
     def __init__(
         self,
@@ -74,13 +74,13 @@ class Bundle:
 
 
 def without_daemon(settings_file: Path, clusterips: Path) -> Iterator[tuple[str, list[str]]]:
-    """The files that a host has while its daemon is down. Blocking."""
+    """Yield the name and lines of each file that needs no running daemon. This call blocks."""
     files = {"host.txt": _host(), **{name: _run(command) for name, command in _COMMANDS.items()}}
     settings = Settings()
     try:
         settings = load_settings(settings_file)
         files["settings.txt"] = [f"{key} = {value}" for key, value in listing(settings).items()]
-    except ConfigError:  # its text may quote a password
+    except ConfigError:  # The error text may quote a password, so it is left out.
         files["settings.txt"] = [f"{settings_file} is not valid; see mdclusterd --check"]
     try:
         files["clusterips"] = [render_line(node) for node in load_cluster_file(clusterips).nodes]

@@ -1,4 +1,4 @@
-"""A running daemon's examination of itself, for `mdcadm --doctor`."""
+"""The checks that a running daemon makes on its own node for `mdcadm --doctor`."""
 
 import asyncio
 import hashlib
@@ -40,12 +40,13 @@ from mdcluster.version import VERSION
 from mdcluster.workers import AccessLateError, Workers
 
 DEADLINE_MS = 45_000
-"""Of each part. They run side by side."""
+"""The time limit for each group of checks. The groups run in parallel."""
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """running: the settings in force. loaded: as the file had them at the start or last reload."""
+    """A daemon's configuration. `running` holds the settings in force, and `loaded` the settings
+    that the file had at start-up or at the last reload."""
 
     running: Settings
     loaded: Settings
@@ -56,7 +57,7 @@ class Configuration:
 
 
 class Examiner:
-    """warnings_now: those of `mdcadm --cluster` on this node that no file shows."""
+    """Runs this node's checks. `warnings_now` returns the findings that depend on live state."""
 
     def __init__(
         self,
@@ -69,7 +70,7 @@ class Examiner:
         self._view = view
         self._registry = registry
         self._warnings_now = warnings_now
-        self._workers = Workers()  # not those of the members, which the daemon's exit waits for
+        self._workers = Workers()  # A separate pool: the daemon's exit waits for the members' pool.
         self._one_at_a_time = asyncio.Lock()
 
     async def examine(self) -> Checkup:
@@ -106,7 +107,7 @@ class Examiner:
             return errors(topic, "the check hangs on a file or device; see the kernel log")
 
     async def _members(self) -> tuple[tuple[MemberPaths, ...], list[Finding]]:
-        """Reads each member, since a path can look healthy until it is used."""
+        """Check the paths to each member. A dead path can look healthy, so each member is read."""
         states = states_of(self._view())
         looks = await self._registry.scan() if states else ()
         readable = {look.device: look.path for look in looks if look.device}
@@ -120,14 +121,15 @@ class Examiner:
         return tuple(members), found
 
     async def _power(self, settings: Settings) -> tuple[Power, ...]:
-        """Each node begins with its successor, because power switches accept few sessions."""
+        """Ask the fence agent for each peer's power state. Every node starts with a different peer,
+        because power switches accept few sessions."""
         agent, view = settings.fence.agent, self._view()
         if agent is None or view.role == "spectator":
             return ()
         fence, names = AgentFence(agent, 0, inspect=True), names_of(view)
         alive = {names.get(node) for node in view.up - view.suspects}
         peers = sorted(agent.nodes.keys() - {view.name}, key=lambda name: (name < view.name, name))
-        if not agent.verify:  # it may have no status action
+        if not agent.verify:  # The agent may have no status action.
             return tuple(Power(name, "unknown") for name in peers)
         found = {
             name: Power(name, "unknown", "no answer in time; check its device") for name in peers
@@ -162,7 +164,7 @@ def _unlisted_voters(view: NodeView, file: ClusterFile) -> Iterator[Finding]:
 
 
 def _array_findings(state: ArrayState) -> Iterator[Finding]:
-    """Faults that leave an array healthy."""
+    """Yield warnings about faults that do not lower the array's health rating."""
     name, check = state.name, state.last_check
     if check is not None and check.kind is SyncKind.CHECK and check.mismatched_sectors:
         cure = mdcadm("--action=repair", name)
@@ -198,7 +200,7 @@ def _host_findings(config: Configuration) -> list[Finding]:
 
 
 def _pending(config: Configuration) -> Iterator[Finding]:
-    """Differences between the files and what the daemon runs with."""
+    """Yield findings about edits to the configuration files that are not yet in force."""
     try:
         settings, file = config.read_settings(), load_cluster_file(config.clusterips)
         check_names(settings, (node.name for node in file.nodes))
@@ -217,6 +219,6 @@ def _pending(config: Configuration) -> Iterator[Finding]:
 
 
 def _checksum(file: ClusterFile) -> str:
-    """Unlike `ClusterFile.digest`, it covers keys and spectators."""
+    """Return a checksum that, unlike `ClusterFile.digest`, covers keys and spectators."""
     lines = "\n".join(sorted(map(render_line, file.nodes)))
     return f"checksum {hashlib.sha256(lines.encode()).hexdigest()[:8]}"

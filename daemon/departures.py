@@ -1,4 +1,4 @@
-"""The last step of a daemon that stops without a quorum: its leave records."""
+"""Writing of leave records, the last step of a daemon that stops without a quorum."""
 
 import asyncio
 import logging
@@ -13,7 +13,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 
 async def record_departures(left: Sequence[LeaveRecord], store: Store, members: Members) -> None:
-    """The journal comes first: it keeps the next daemon from contradicting the members."""
+    """Write to the journal and then to the members, so the next daemon cannot contradict them."""
     start = store.memory.start
     kept = {one.array: one for one in (*start.left, *left) if one.life == left[0].life}
     try:

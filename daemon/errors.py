@@ -1,4 +1,4 @@
-"""How the daemon ends when it cannot start or go on: one line, and an exit code."""
+"""Exit codes of a daemon that cannot start or continue."""
 
 import errno
 
@@ -32,8 +32,8 @@ _CODES: tuple[tuple[type[Exception], int], ...] = (
 
 
 def exit_code(error: BaseException) -> int:
-    """The exit code for an error; see ``mdclusterd --help``."""
+    """Return the exit code for an error. `mdclusterd --help` lists the codes."""
     cause = error.__cause__
     if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
-        return EXIT_STATE_FULL  # the only one of them that may go away by itself
+        return EXIT_STATE_FULL  # Unlike other state directory errors, a full disk may clear up.
     return next((code for kind, code in _CODES if isinstance(error, kind)), EXIT_FAULT)

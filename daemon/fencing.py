@@ -1,4 +1,4 @@
-"""Connects the fence providers to a running daemon."""
+"""Set-up of the fence providers and the reservation tasks of a running daemon."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -43,7 +43,7 @@ class _Observer(Observer):
 
 
 class ReloadableChain(FenceChain):
-    """The providers of the current `[fence]`, with the task that monitors the agent."""
+    """The fence providers of the current `[fence]` settings, and the agent's monitor task."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class ReloadableChain(FenceChain):
         self.use(chain)
 
     def stall_ms(self) -> int | None:
-        """By when a dead node is fenced; None without fencing."""
+        """Return the longest time that fencing a dead node can take, or None without fencing."""
         return longest_stall_ms(self._settings, Metadata()) if self._settings else None
 
     def close(self) -> None:
@@ -98,7 +98,7 @@ async def start_fencing(
     feed: Callable[[Event], None],
     addresses: Callable[[str], Iterable[Address]] = lambda _: (),
 ) -> tuple[ReloadableChain, Reserving | None]:
-    """Before the mesh starts. Background tasks end with `owned`."""
+    """Set up fencing. Call this before the mesh starts. Closing `owned` cancels its tasks."""
     observer = _Observer(feed)
     reserving = reservation = None
     registrations: Registrations | None = None
@@ -127,7 +127,7 @@ async def start_fencing(
             abort=settings.fence.preempt_abort,
             rebooted=lambda life: node.membership.request_for(life).succeeded_ms != NEVER,
         )
-        # Arrays that run already get no prepare round.
+        # Keys are normally registered in a prepare round, which already running arrays do not get.
         if driver.in_use:
             await registry.scan(in_use())
         claims = [Claim(device, "", b"") for device in driver.in_use]
@@ -135,7 +135,8 @@ async def start_fencing(
         keeping = reserving.keep_reserved(
             partial(to_reserve, node),
             partial(users_of, node),
-            # --release stops md and clears the keys before its commit is applied here.
+            # `mdcadm --release` stops md and clears the keys before this node applies the commit,
+            # so only the members that md still uses are refreshed.
             lambda: driver.in_use.keys() & to_refresh(node),
         )
         owned.callback(asyncio.create_task(keeping).cancel)
@@ -147,7 +148,7 @@ async def start_fencing(
 
 
 async def _report_lockout(node: Node, reserving: Reserving, feed: Callable[[Event], None]) -> None:
-    """No failed request shows the preemption of a node that is idle, or holds its I/O."""
+    """Poll for a preempted key, since an idle or suspended node has no I/O that could fail."""
     while not (node.membership.hung or node.election.spectator):
         await asyncio.sleep(POLL_S)
         in_doubt = node.membership.holding_all or reserving.problems

@@ -1,9 +1,9 @@
-"""Reads /proc/mdstat in a child process.
+"""A child process that reads /proc/mdstat for the daemon.
 
-A read of it waits, uninterruptibly, while an error gate holds a bitmap write. A thread that did so
-would keep a killed daemon from exiting, and only the next daemon could open the gate.
+The read sleeps uninterruptibly while an error gate blocks a bitmap write. A thread in that sleep
+would keep a killed daemon from exiting, yet only the next daemon could open the error gate.
 
-    python3 file_reader.py FD      # the child; answers each byte of input with the file's content
+The child runs as `python3 file_reader.py FD` and answers each input byte with the file's content.
 """
 
 import os
@@ -21,7 +21,7 @@ def read_all(fd: int) -> bytes:
 
 
 class ChildReader:
-    """Blocking. The child ends when its input is closed."""
+    """A blocking handle to the child process, which exits when its input is closed."""
 
     def __init__(self, fd: int) -> None:
         import subprocess  # noqa: PLC0415 - the child stays small without it
@@ -33,7 +33,7 @@ class ChildReader:
         )
 
     def read(self) -> bytes:
-        """OSError if the file cannot be read any more."""
+        """Return the file's content. Raise OSError if the child has exited."""
         assert self._child.stdin is not None and self._child.stdout is not None
         os.write(self._child.stdin.fileno(), b"\n")
         header = self._child.stdout.read(HEADER_BYTES)
@@ -42,7 +42,7 @@ class ChildReader:
         return self._child.stdout.read(int.from_bytes(header))
 
     def close(self) -> None:
-        """Does not wait for a child that hangs."""
+        """Kill the child without waiting, because it may be stuck in a read."""
         assert self._child.stdin is not None
         self._child.stdin.close()
         self._child.kill()

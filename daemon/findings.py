@@ -1,4 +1,4 @@
-"""Faults in one node's configuration, for `--check`, the log and `mdcadm --doctor`. Blocking."""
+"""Blocking checks of one node's configuration, for `--check`, the log and `mdcadm --doctor`."""
 
 import stat
 from collections.abc import Iterator
@@ -25,7 +25,8 @@ def configuration_findings(
     *,
     assume_stacks: bool = True,
 ) -> Iterator[Finding]:
-    """assume_stacks: also warn about the defaults of cluster stacks that are not set up yet."""
+    """Yield the problems in this node's configuration. `assume_stacks` also warns about the default
+    timeouts of cluster stacks that are not configured yet."""
     yield from cluster_findings(settings, file.nodes)
     yield from _unfenceable(settings, file)
     yield from host.findings(settings, settings_file, assume_stacks=assume_stacks)

@@ -1,4 +1,4 @@
-"""What of this host would only show with the first dead one: `--check` and the log warn of it."""
+"""Checks for host problems that would otherwise stay hidden until a node or a disk fails."""
 
 import re
 from collections.abc import Iterator
@@ -19,7 +19,7 @@ from mdcluster.members.places import PLACES, load_places
 ROOT = Path("/")
 CHRONY: Final = ("etc/chrony.conf", "etc/chrony/chrony.conf", "etc/chrony/conf.d/*.conf")
 SLEW_PPM: Final = 83333.333
-"""By how much chronyd may change the rate, unless it is told otherwise: chrony.conf(5)."""
+"""chronyd's default `maxslewrate`: how far it may change the clock's rate (chrony.conf(5))."""
 UNORDERED_FLUSH_SINCE: Final = (6, 12)
 
 
@@ -80,14 +80,15 @@ def _known_members(settings: Settings) -> list[str]:
 
 
 def _likely_members(settings: Settings) -> list[str]:
-    """Before the first array, the devices that the settings name."""
+    """Return the known members or, if there are none yet, the devices named in the settings."""
     named = [pattern for pattern in settings.driver.members if pattern != PARTITIONS]
     return _known_members(settings) or list(candidates(named))
 
 
 def _volatile_caches(settings: Settings) -> Iterator[str]:
-    """md_flush_request lets a write go without waiting for the flush that must precede it."""
-    if kernel_version() == OLD_MD:  # vendors have backported the change to other older kernels
+    """Warn about write-back caches. The kernel's `md_flush_request` can issue a write without
+    waiting for the flush that must precede the write."""
+    if kernel_version() == OLD_MD:  # Other old kernels may have a vendor's backport of the flaw.
         return
     since = ".".join(map(str, UNORDERED_FLUSH_SINCE))
     if paths := [path for path in _likely_members(settings) if _has_volatile_cache(path)]:
@@ -106,13 +107,13 @@ def _has_volatile_cache(path: str) -> bool:
 
 
 def _fast_clock(drift_ppm: int) -> Iterator[str]:
-    """Two hosts could both take themselves for the writer: docs/reference/TIMEOUTS.md, Clocks."""
+    """Warn if chronyd can slew the clock so fast that two writers' leases could overlap."""
     if not _runs("chronyd"):
         return
     files = [path for pattern in CHRONY for path in sorted(ROOT.glob(pattern))]
     try:
         text = "\n".join(path.read_text(errors="replace") for path in files)
-    except OSError:  # not for this user's eyes
+    except OSError:  # This user may not be allowed to read chrony's files.
         return
     rates = re.findall(r"(?im)^\s*maxslewrate\s+(\d+(?:\.\d*)?)\s*$", text)
     slew_ppm = float(rates[-1]) if rates else SLEW_PPM
@@ -129,6 +130,6 @@ def _runs(program: str) -> bool:
         try:
             if place.read_text().strip() == program:
                 return True
-        except OSError:  # it has just ended
+        except OSError:  # The process has just exited.
             continue
     return False

@@ -1,4 +1,4 @@
-"""Mesh keys as the administrator meets them: --keygen, the checks of a reload, warnings."""
+"""Administration of mesh keys: `--keygen`, key checks during a reload, and warnings."""
 
 import ipaddress
 import json
@@ -29,7 +29,7 @@ def plain_text_warnings(file: ClusterFile) -> Iterator[str]:
 
 
 def key_change_warnings(roster: Roster) -> Iterator[str]:
-    """Changes of keys that are not complete."""
+    """Yield a warning for each link that still uses an old key or plain text."""
     outdated = {s.link.peer.line.name: s.keys for s in roster.sessions() if roster.outdated(s)}
     for name, keys in outdated.items():
         yield (
@@ -48,7 +48,7 @@ def departure_warnings(departing: Iterable[Line]) -> Iterator[str]:
 
 
 def check_reload(roster: Roster, new: ClusterFile, me: NodeLine, path: Path) -> None:
-    """ConfigError if the file would switch keys off, or cut a live node off by accident."""
+    """Raise ConfigError if `new` would turn keys off or accidentally cut off a connected node."""
     if roster.key is not None and not new.keyed:
         raise ConfigError(
             f"{path}:{me.line}: the keys are missing, and a reload does not switch them off; "

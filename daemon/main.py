@@ -1,4 +1,4 @@
-"""``mdclusterd``: the command line of the daemon. Foreground; logs go to standard error."""
+"""The command line of `mdclusterd`, which runs in the foreground and logs to standard error."""
 
 import argparse
 import asyncio
@@ -135,7 +135,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _node(args: argparse.Namespace) -> int:
-    """Everything that needs this node's configuration."""
+    """Run `--keygen`, `--check` or the daemon, which all need this node's configuration."""
     read_settings = partial(
         load_settings, args.config or SETTINGS_FILE, required=args.config is not None
     )
@@ -148,13 +148,13 @@ def _node(args: argparse.Namespace) -> int:
         hosts = [address.host for node in file.nodes for address in node.addresses]
         check_names(settings, (node.name for node in file.nodes))
         line = find_self(file, args.name, local_hosts(hosts) if args.name is None else ())
-        load_key_pair(settings.paths.state_dir, line, args.clusterips)  # report errors early
+        load_key_pair(settings.paths.state_dir, line, args.clusterips)  # Report a bad key early.
     except MdclusterError as error:
         return _fail(error)
     if args.check:
         return _check(settings, file, line, args)
     take_resources()
-    # This takes its time to load; mistakes in files are to be told at once.
+    # This import is slow, so it comes after configuration errors have been reported.
     from mdcluster.daemon.service import Place, Service  # noqa: PLC0415
 
     log_to_stderr(line.name, args.log_format or settings.log.format, settings.log.level)
@@ -169,7 +169,7 @@ def _node(args: argparse.Namespace) -> int:
     )
     try:
         return asyncio.run(_serve(Service(place, SystemdNotifier())))
-    except Exception as error:  # a bug has an exit code, too; Python's own says: wrong files
+    except Exception as error:  # An uncaught bug would exit with 1, which means bad configuration.
         trace = None if isinstance(error, MdclusterError) else error
         log = logging.getLogger("mdcluster.daemon")
         log.critical("cannot start: %s", error, exc_info=trace)
@@ -177,12 +177,12 @@ def _node(args: argparse.Namespace) -> int:
 
 
 def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.Namespace) -> int:
-    """The exit code is the one that the daemon would end with, so warnings leave it at 0."""
+    """Run `--check`. Return the exit code that a real start would give, so 0 despite warnings."""
     doubts, errors = asyncio.run(_addresses(file, me))
     try:
         watchdog_of(settings.fence.watchdog, settings.timing)
     except WatchdogError as error:
-        errors.insert(0, error)  # the daemon comes to it first
+        errors.insert(0, error)  # A real start fails on the watchdog before it binds addresses.
     paths = Path(args.config or SETTINGS_FILE), Path(args.clusterips)
     found = [*configuration_findings(settings, file, *paths), *witness_findings(settings, file)]
     found += checkup.warnings(Topic.SETTINGS, *doubts)
@@ -203,7 +203,7 @@ def _check(settings: Settings, file: ClusterFile, me: NodeLine, args: argparse.N
 
 
 def _node_rows(file: ClusterFile) -> list[str]:
-    """The nodes as parsed, with the defaults spelled out."""
+    """Format one row per node, with the default values spelled out."""
     width = max(len(node.name) for node in file.nodes)
     rows = []
     for node in file.nodes:
@@ -215,8 +215,8 @@ def _node_rows(file: ClusterFile) -> list[str]:
 
 
 async def _addresses(file: ClusterFile, me: NodeLine) -> tuple[list[str], list[MdclusterError]]:
-    """Warnings: names without an address, as a daemon looks again, or with that of another node.
-    Errors: own addresses that this node cannot be reached at."""
+    """Resolve all node addresses and return (warnings, errors). An unusable own address is an
+    error. A shared address only warns, as does a peer's unresolved name, which a daemon retries."""
     named = [(node, address) for node in file.nodes for address in node.addresses]
     others = [address.host for node, address in named if node != me]
 
@@ -272,7 +272,7 @@ def _guard_shutdown(args: argparse.Namespace) -> int:
     from mdcluster.daemon._shutdown_guard import guard_shutdown  # noqa: PLC0415
 
     watchdog = None
-    with suppress(ConfigError):  # a mistake in the file must not keep the host up
+    with suppress(ConfigError):  # A broken settings file must not block the shutdown.
         watchdog = load_settings(args.config or SETTINGS_FILE, required=False).fence.watchdog
     try:
         guard_shutdown(watchdog)

@@ -1,14 +1,13 @@
-"""A cluster-true /proc/mdstat, for programs that know nothing of clusters.
+"""A cluster-wide version of /proc/mdstat, for programs that are not cluster-aware.
 
-`RUN_DIR/mdstat` is replaced as a whole when it has changed; that is looked at with every commit,
-so that a script finds there what it has just done, and every TICK_S. When asked to, a second copy
-is bound over the kernel's file. A mount holds on to one inode, so this copy is written in place:
-all of it by one `pwrite`, over a longer one with empty lines at the end, which are cut off then.
-Who reads it meanwhile gets the old or the new text, or, if that takes several reads, the
-beginning of one and the rest of the other; the kernel's file is no better, its text is made anew
-for each read.
+`RUN_DIR/mdstat` is replaced atomically when its text changes. It is refreshed every `TICK_S` and
+after every commit, so that a script sees the change that it has just made.
 
-The kernel's own file is opened before anything is bound over it, and read by that descriptor.
+Optionally, a second copy is bind-mounted over the kernel's file. A mount pins one inode, so this
+copy is rewritten in place with one `pwrite`. A concurrent reader gets the old or the new text, or
+a mix if it needs several reads. The kernel's file can give the same mix.
+
+The kernel's file is opened before the mount hides it, and is read through that descriptor.
 """
 
 import asyncio
@@ -39,10 +38,10 @@ DEADLINE_MS: Final = 15_000
 
 
 class MdstatCopy:
-    """`run` until it is cancelled, then `close`.
+    """Keeps the mdstat copies up to date. Call `run`, and `close` after cancelling it.
 
-    source: the cluster's arrays as they are now. bind: over which file (the kernel's arrays are
-    read from this one, too), None: over none. gated: this daemon has error gates (file_reader.py).
+    `source` returns the cluster's arrays. `bind` is the kernel's file to read and mount over, or
+    None for no mount. `gated` reads in a child process, since an error gate can block the read.
     """
 
     def __init__(
@@ -58,7 +57,7 @@ class MdstatCopy:
         self._overlay = None if bind is None else Overlay(run_dir / "mdstat.bound", bind)
         own = None if self._overlay is None else self._overlay.file
         self._kernel = _KernelFile(bind or KERNEL_FILE, own, in_child=gated)
-        self._workers = Workers()  # the kernel may not answer
+        self._workers = Workers()  # A read of the kernel's file can hang.
         self._text = ""
         self._renderer = MdstatText()
         self._cost_s = 0.0
@@ -66,16 +65,15 @@ class MdstatCopy:
         self._changed = asyncio.Event()
         self._turn = asyncio.Lock()
         self._closed = False
-        self._applied = self._shown = 0  # commits, counted
+        self._applied = self._shown = 0  # counts of the commits applied and published
         self._stalled = False
-        self.unreported: list[ArrayState] = []  # applied; the core is told after they are shown
+        self.unreported: list[ArrayState] = []  # applied, but not yet reported to the core
         observe.observed.connect(self._observe, sender="changed")
 
     def _observe(self, kind: str, facts: observe.Facts) -> None:
         self._changed.set()
 
     async def run(self) -> None:
-        """Look now and again."""
         while True:
             self._changed.clear()
             await self._look()
@@ -84,11 +82,11 @@ class MdstatCopy:
                 await asyncio.wait_for(self._changed.wait(), TICK_S)
 
     async def applied(self, state: ArrayState) -> None:
-        """Bring a bound copy up to date before this node acknowledges a commit, so that it is
+        """Refresh a bind-mounted copy before this node acknowledges a commit, so that the copy is
         current when the command returns on any node.
 
-        Writes may be waiting for that acknowledgement: this takes TICK_S at most, and no time
-        while the copy is stalled.
+        Writes may be waiting for the acknowledgement, so wait at most `TICK_S`, and do not wait at
+        all while refreshes are stalled.
         """
         if self._overlay is None or self._stalled:
             self._changed.set()
@@ -103,12 +101,12 @@ class MdstatCopy:
             self.unreported.remove(state)
 
     async def show(self) -> None:
-        """Returns when the files tell what is known now, or after TICK_S."""
+        """Refresh the files now, waiting at most `TICK_S`."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(asyncio.shield(self._look()), TICK_S)
 
     async def _look(self, commit: int = 0) -> None:
-        """Whatever goes wrong is logged once, and tried again: answers to changes wait for this."""
+        """Refresh the files. Errors are logged once, not raised, since replies wait on this."""
         async with self._turn:
             if self._closed or 0 < commit <= self._shown:
                 return
@@ -119,7 +117,7 @@ class MdstatCopy:
             try:
                 await self._workers.run(str(self._file), DEADLINE_MS, call)
                 self._problem, self._stalled = "", False
-            except Exception as error:  # noqa: BLE001 - see above
+            except Exception as error:  # noqa: BLE001 - a failed refresh must not fail a command
                 if str(error) != self._problem:
                     log.error("%s is not up to date: %s", self._file, error)
                 self._problem = str(error)
@@ -133,13 +131,14 @@ class MdstatCopy:
             if self._overlay is not None:
                 rewrite(self._overlay.file, text.encode())
             self._text = text
-        if self._overlay is not None and self._kernel.opened:  # else its file could not be read
+        # The mount hides the kernel's file, so that file must be open first.
+        if self._overlay is not None and self._kernel.opened:
             self._overlay.tend()
 
     async def close(self) -> None:
-        """The kernel's file shows again, and no old copy is taken for a new one."""
+        """Unmount and delete the copies, so that nobody reads a stale copy."""
         self._closed = True
-        with contextlib.suppress(TimeoutError):  # what is being written would stay
+        with contextlib.suppress(TimeoutError):  # A write in progress would recreate the files.
             await asyncio.wait_for(self._workers.idle(), TICK_S)
         await asyncio.to_thread(self._take_away)
 
@@ -153,7 +152,7 @@ class MdstatCopy:
 
 
 class _KernelFile:
-    """The kernel's file, which is there once its md module is loaded. own: what it must not be."""
+    """The kernel's mdstat, which exists while md is loaded. `own` is this daemon's bound copy."""
 
     def __init__(self, path: Path, own: Path | None, *, in_child: bool) -> None:
         self._in_child = in_child
@@ -167,19 +166,19 @@ class _KernelFile:
         return self._fd >= 0
 
     def read(self) -> str:
-        """All of it; '' while there is none. OSError if this daemon's copy is in its place."""
+        """Return the text, or '' without a file. Raise OSError if our own copy hides the file."""
         if self._fd < 0:
             try:
                 self._fd = os.open(self._path, os.O_RDONLY | os.O_CLOEXEC)
             except OSError:
                 return ""
             self._check()
-        for _ in range(2):  # the child may have been killed
+        for _ in range(2):  # Retry once, in case the child process was killed.
             try:
                 return self._read()
             except OSError:
                 self._end_child()
-        self.close()  # the module was taken out
+        self.close()  # The md module was unloaded.
         return ""
 
     def _end_child(self) -> None:
@@ -215,7 +214,7 @@ def _replace(path: Path, content: bytes) -> None:
 
 
 def rewrite(path: Path, content: bytes) -> None:
-    """In place, as the head of this module says."""
+    """Overwrite a file in place. Newlines blank out any longer old text until the truncation."""
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         os.pwrite(fd, content.ljust(os.fstat(fd).st_size, b"\n"), 0)

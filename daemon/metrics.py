@@ -1,4 +1,4 @@
-"""Connects the Prometheus metrics to a node."""
+"""Start-up of a node's Prometheus endpoint."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Control verbs that address daemons instead of the cluster's state."""
+"""Control verbs that act on individual daemons and commit nothing."""
 
 import asyncio
 from collections.abc import Callable
@@ -29,7 +29,7 @@ from mdcluster.runtime.drill import Drill
 from mdcluster.runtime.remote import CallRequest, RemoteCalls
 
 CHECKUP_S = 2 * DEADLINE_MS / 1000 + 10
-"""A checkup may have to wait for another one."""
+"""Twice a checkup's deadline plus a margin, because it may queue behind another checkup."""
 FILE_S = 30.0
 CALL_S = 5.0
 COUNTERS_S = 0.5
@@ -44,7 +44,8 @@ def member_counters(driver: MdDriver) -> tuple[MemberCounters, ...]:
 
 
 class NodeVerbs:
-    """set_speed: overrides `[resync] speed_max_kib` on this node; None ends that."""
+    """Answers the verbs that act on individual daemons. `set_speed` overrides
+    `[resync] speed_max_kib` on this node, or removes the override if it is given None."""
 
     def __init__(
         self,
@@ -110,7 +111,7 @@ class NodeVerbs:
         return NodeCounters(self._view().name, member_counters(self._driver))
 
     def _voters(self, args: SyncSpeedArgs) -> dict[str, NodeId]:
-        """Those that are connected."""
+        """Validate the request, and return the connected voters by name."""
         if not 0 <= (args.speed_max_kib or 0) <= SPEED_KIB_MAX:
             raise RequestError(Reason(Code.INVALID, f"the limit is 0 to {SPEED_KIB_MAX} KiB/s"))
         view = self._view()
@@ -120,7 +121,7 @@ class NodeVerbs:
         return {voter.name: self._find(str(voter.node)) for voter in voters}
 
     async def _sync_speed(self, args: SyncSpeedArgs) -> str:
-        """Any voter may become the writer, which does the copying."""
+        """Set the limit on all connected voters: the writer copies, and any may become writer."""
         voters = self._voters(args)
         speed = "" if args.speed_max_kib is None else str(args.speed_max_kib)
         calls = (self._remote.call(node, "sync_speed", speed, CALL_S) for node in voters.values())

@@ -1,10 +1,10 @@
-"""Binds a file over another one for as long as somebody keeps it up to date, and no longer.
+"""A bind mount of one file over another that lasts only while the daemon refreshes the file.
 
-A child makes the mount and takes it away again: when the pipe to its parent is closed, however
-that ended, and when it has not heard of it for PATIENCE_S. It does so in the mount namespace of
-process 1, for a service may have one of its own. A mount that outlived both is taken away first.
+A child process makes the mount in the mount namespace of process 1, since a service may have a
+private namespace. The child unmounts when the pipe from its parent closes or has been silent for
+`PATIENCE_S`. It first removes any stale mount that a killed child left behind.
 
-    python3 overlay.py FILE TARGET      # the child; says "clear", mounts when it hears something
+`python3 overlay.py FILE TARGET` runs the child, which prints "clear" and mounts on the first input.
 """
 
 import ctypes
@@ -23,7 +23,7 @@ log = logging.getLogger("mdcluster.daemon")
 
 PATIENCE_S: Final = 10.0
 END_S: Final = 5.0
-"""How long the child may take to start, and to end."""
+"""How long the child process may take to start or to exit."""
 RETRY_MIN_S: Final = 1.0
 RETRY_MAX_S: Final = 300.0
 NAMESPACE: Final = "/proc/1/ns/mnt"
@@ -34,7 +34,7 @@ MNT_DETACH: Final = 2
 
 
 class Overlay:
-    """file: what is to be seen at `target`. None of its methods is for an event loop."""
+    """Mounts `file` over `target`. The methods block, so do not call them from the event loop."""
 
     def __init__(self, file: Path, target: Path) -> None:
         self.file = file
@@ -45,7 +45,7 @@ class Overlay:
         self._began_s = 0.0
 
     def clear(self) -> None:
-        """Take away what is left of an earlier mount. Do so before the target is opened."""
+        """Start the child, which removes stale mounts. Call this before opening the target."""
         command = [sys.executable, "-I", __file__, str(self.file), str(self._target)]
         pipe = subprocess.PIPE
         self._began_s = time.monotonic()
@@ -54,12 +54,12 @@ class Overlay:
         )
         assert child.stdin is not None and child.stdout is not None
         os.set_blocking(child.stdin.fileno(), False)
-        ready = select.poll()  # a daemon of many arrays has more files open than select(2) takes
+        ready = select.poll()  # With many arrays, descriptors exceed the limit of select(2).
         ready.register(child.stdout, select.POLLIN)
         ready.poll(END_S * 1000)
 
     def tend(self) -> None:
-        """The file is up to date: mount it, or leave it mounted for PATIENCE_S more."""
+        """Mount the file, or keep it mounted for another `PATIENCE_S`. Call after each refresh."""
         if self._child is None and time.monotonic() >= self._next_s:
             self.clear()
         if self._child is None:
@@ -73,7 +73,7 @@ class Overlay:
 
     def _ended(self, child: "subprocess.Popen[bytes]") -> None:
         assert child.stderr is not None
-        if time.monotonic() - self._began_s > PATIENCE_S:  # it was mounted
+        if time.monotonic() - self._began_s > PATIENCE_S:  # The mount worked, so reset the backoff.
             self._pause_s = RETRY_MIN_S
         why = child.stderr.read(4096).decode(errors="replace").strip() or "it was killed"
         log.error(
@@ -86,7 +86,7 @@ class Overlay:
         self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
 
     def close(self) -> None:
-        """The target is itself again when this returns."""
+        """Make the child unmount the file, and wait up to `END_S` for it to exit."""
         child, self._child = self._child, None
         if child is None:
             return
@@ -104,11 +104,11 @@ class Overlay:
                     pipe.close()
 
 
-# --- the child -----------------------------------------------------------------------------------
+# --- Code that runs in the child process ---------------------------------------------------------
 
 
 def hold(file: str, target: str) -> None:
-    """Mount, wait, take away. OSError says what cannot be done."""
+    """Mount `file` over `target` until standard input closes or goes silent. May raise OSError."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     libc = ctypes.CDLL(None, use_errno=True)
@@ -139,10 +139,7 @@ def _check(result: int, what: str) -> None:
 
 
 def is_over(file: str, target: str) -> bool:
-    """Whether what was mounted last at the target is a file of that name.
-
-    Source: proc_pid_mountinfo(5).
-    """
+    """Return whether the top mount on `target` has the name of `file` (proc_pid_mountinfo(5))."""
     with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as mounts:
         places = [line.split(" ")[3:5] for line in mounts]
     wanted = os.path.realpath(target)
@@ -153,7 +150,7 @@ def is_over(file: str, target: str) -> bool:
 
 
 def _plain(path: str) -> str:
-    """Blanks and the like stand there in octal."""
+    """Decode the octal escapes that mountinfo uses for white space and backslashes."""
     for code in ("\\040", "\\011", "\\012", "\\134"):
         path = path.replace(code, chr(int(code[1:], 8)))
     return path

@@ -1,9 +1,9 @@
-"""This node among the others: its mesh, what it says of itself there, and whom it talks to.
+"""This node's mesh, its HELLO message, and the set of peers that it connects to.
 
-It talks to the nodes of clusterips, and to those that have left it but not the cluster. A node
-whose line is gone is still a voter until a commit says otherwise, and still runs its arrays until
-it has stopped them. Cut off at once it could do neither in order: it would have to be fenced. So it
-stays a peer for as long as the committed state names it, unless its key is revoked.
+A node whose line was removed from clusterips remains a voter until a commit removes it, and keeps
+running its arrays until it stops them. If it were cut off at once, it could not leave cleanly and
+would have to be fenced. Such a departing node therefore stays a peer while the committed state
+names it, unless its key is revoked.
 """
 
 import asyncio
@@ -25,11 +25,11 @@ from mdcluster.mesh.roster import Line, LinkState
 from mdcluster.runtime.loop import Runtime
 
 LOOK_S = 2.0
-"""How often it is looked whether a departing node is still needed."""
+"""The interval between checks of whether a departing node still votes or runs an array."""
 
 
 class Peers:
-    """The peers of one daemon, from the start of its `mesh` to `stop`."""
+    """Owns the daemon's mesh and keeps its peer list in step with clusterips."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Peers:
         met: Callable[[NodeId, str], None],
         key: KeyPair | None = None,
     ) -> None:
-        """met: is told the name of each node that is there."""
+        """`met` is called with the ID and name of each peer that connects."""
         self._hello = hello
         self._runtime = runtime
         self._view = view
@@ -67,7 +67,7 @@ class Peers:
         self._runtime.peer_up(peer.node, peer.boot_id, peer.name, peer.boot_count, peer.versions[1])
 
     def _owner(self, node: str) -> str:
-        """The name that this UUID is bound to."""
+        """Return the name of the voter with this node UUID, or '' if there is none."""
         voter = self._view().cluster.voter(NodeId(node))
         return voter.name if voter is not None else ""
 
@@ -75,7 +75,7 @@ class Peers:
         self._say(dataclasses.replace(self._hello, formed=self._runtime.formed))
 
     def amend(self, change: Callable[[Hello], Hello]) -> None:
-        """Change the HELLO that new connections get."""
+        """Change the HELLO message that is sent on new connections."""
         self._say(change(self._hello))
 
     def _say(self, hello: Hello) -> None:
@@ -83,12 +83,12 @@ class Peers:
         self.mesh.update(hello)
 
     def cut_off_by(self, file: ClusterFile, me: NodeLine) -> list[str]:
-        """The names of living nodes that this file calls otherwise, or looks for elsewhere."""
+        """Return the names of connected nodes that `file` renames or moves to other addresses."""
         up = {link.name for link in self.mesh.links() if link.state is LinkState.UP}
         return [name for name in cut_off(self._wanted, lines_of(file, me)) if name in up]
 
     def set_key(self, file: ClusterFile, me: NodeLine, path: Path, key: KeyPair | None) -> None:
-        """The last step of a reload that can fail (ConfigError); `change` must follow."""
+        """Install the key. This is a reload's last step that can fail, so call `change` next."""
         keys.check_reload(self.mesh.roster, file, me, path)
         if key is not None:
             try:
@@ -97,7 +97,7 @@ class Peers:
                 raise ConfigError(str(error)) from None
 
     def with_mesh(self, status: ClusterStatus) -> ClusterStatus:
-        """The status with the mesh's refusals and security warnings."""
+        """Return `status` with the mesh's refusal counts and security warnings added."""
         counts, latest = sorted(self.mesh.refusals.items()), self.mesh.latest_refusals
         return status._replace(
             keys=self.mesh.roster.key is not None,
@@ -114,7 +114,7 @@ class Peers:
         return [*keys.departure_warnings(self._departing.values())]
 
     def change(self, file: ClusterFile, me: NodeLine) -> None:
-        """clusterips was read again."""
+        """Apply a reloaded clusterips. Peers whose lines were removed become departing nodes."""
         new = lines_of(file, me)
         names = {line.name for line in new}
         self._departing.update({x.name: x for x in self._wanted if x.name not in names})
@@ -123,13 +123,13 @@ class Peers:
         self._say(dataclasses.replace(self._hello, voters_digest=file.digest()))
 
     def refused_by(self, file: ClusterFile) -> set[str]:
-        """The peers with keys that a daemon started with this file would not let in."""
+        """Return the peers whose keys a daemon started with `file` would reject."""
         keys = {node.name: set(node.keys) for node in file.nodes}
         peers = (*self._wanted, *self._departing.values())
         return {x.name for x in peers if x.keys and keys.get(x.name, set()).isdisjoint(x.keys)}
 
     def revoke(self, names: set[str]) -> None:
-        """Cut these peers off, as key=revoked does."""
+        """Disconnect the named peers at once, as `key=revoked` in clusterips does."""
         self._departing = {name: x for name, x in self._departing.items() if name not in names}
         self._wanted = [x for x in self._wanted if x.name not in names]
         self._tell()
@@ -158,7 +158,7 @@ class Peers:
 
 
 def still_needed(view: NodeView) -> set[str]:
-    """Names of the nodes that vote or run an array, as far as this node knows."""
+    """Return the names of the nodes that vote or run an array, as far as this node knows."""
     nodes = {voter.node for voter in view.cluster.voters}
     for entry in view.entries:
         if isinstance(entry.state, ArrayState):
@@ -167,8 +167,8 @@ def still_needed(view: NodeView) -> set[str]:
 
 
 def cut_off(old: Iterable[Line], new: Iterable[Line]) -> list[str]:
-    """The names of those whom the new lines call otherwise, or look for elsewhere. (Who is not
-    there any more, nor anybody in its place, is let go in order.)"""
+    """Return the names in `old` that `new` renames or moves to other addresses. A removed node is
+    included only if another node takes its address, since otherwise it can leave cleanly."""
     lines = {line.name: set(line.addresses) for line in new}
     taken = {address for addresses in lines.values() for address in addresses}
 
@@ -180,10 +180,9 @@ def cut_off(old: Iterable[Line], new: Iterable[Line]) -> list[str]:
 
 
 def lines_of(file: ClusterFile, me: NodeLine) -> list[Line]:
-    """The peers that clusterips names for this node."""
     return [line_of(node) for node in file.nodes if node.name != me.name]
 
 
 def line_of(node: NodeLine) -> Line:
-    """A line of clusterips as the mesh takes it."""
+    """Convert a clusterips line to the mesh's `Line` type."""
     return Line(node.name, tuple((a.host, a.port) for a in node.addresses), node.keys, node.revoked)

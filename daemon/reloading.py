@@ -1,4 +1,4 @@
-"""Which settings a reload puts into force. The others are read only at the start."""
+"""The settings that a reload can change. All other settings are read only at start-up."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from mdcluster.daemon.timings import READ_AT_START
 
 
 def reloadable_part(running: Settings, new: Settings) -> Settings:
-    """The settings of a daemon that ran with `running` and has reloaded `new`."""
+    """Return the settings in force after a daemon that uses `running` has reloaded `new`."""
     at_start = {name: getattr(running.timing, name) for name in READ_AT_START}
     same_watchdog = running.timing.watchdog_ms == new.timing.watchdog_ms
     return replace(
@@ -22,7 +22,8 @@ def reloadable_part(running: Settings, new: Settings) -> Settings:
 
 
 def _fencing(running: Settings, new: Settings) -> Fencing:
-    """A watchdog, and whether there are reservations, concern the arrays that already run."""
+    """Keep the old `[fence]` if the watchdog, the driver or the use of reservations has changed,
+    because running arrays depend on all three."""
     old, fence = running.fence, new.fence
     same_kinds = (bool(old.reservations), old.watchdog, running.driver.kind) == (
         bool(fence.reservations),

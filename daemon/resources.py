@@ -1,6 +1,6 @@
-"""What the daemon needs of its host to answer in time, however busy that is.
+"""Process limits, memory locking and priority that keep the daemon responsive on a busy host.
 
-Each is taken if this process may have it: a trial as an ordinary user goes without.
+Each is optional, so an unprivileged daemon, such as the sandbox's, runs without them.
 """
 
 import ctypes
@@ -11,16 +11,16 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 DESCRIPTORS: Final = 65_536
-"""32 nodes with 8 links each need over 1024, the usual limit; ZeroMQ aborts where there is none."""
+"""32 nodes with 8 links each exceed the usual limit of 1024, and ZeroMQ aborts if it runs out."""
 MCL_ALL: Final = 1 | 2 | 4  # MCL_CURRENT, MCL_FUTURE, MCL_ONFAULT: asm-generic/mman.h
 M_ARENA_MAX: Final = -8  # mallopt(3)
 _PR_SET_IO_FLUSHER: Final = 57
 PRIORITY: Final = 2
-"""Before all ordinary programs, and before the daemon's own background work."""
+"""The daemon's real-time priority. Its own background work runs one level lower."""
 
 
 def take_resources() -> None:
-    """Before the first thread starts: all of them inherit it."""
+    """Set up the process. Call this before any thread starts, so all threads inherit the setup."""
     _allow_descriptors()
     _limit_arenas()
     _stay_in_memory()
@@ -30,8 +30,8 @@ def take_resources() -> None:
 
 @contextmanager
 def in_background() -> Iterator[None]:
-    """Let the other threads preempt this one. At their priority, a thread that computes makes each
-    of their system calls wait for its time slice. It stays real-time, since it holds the GIL."""
+    """Lower this thread's priority, so that its computing does not delay each system call of the
+    other threads by a time slice. The thread stays real-time because it holds the GIL."""
     before = os.sched_getparam(0)
     if before.sched_priority > 1:
         os.sched_setparam(0, os.sched_param(before.sched_priority - 1))
@@ -49,25 +49,25 @@ def _allow_descriptors() -> None:
 
 
 def _limit_arenas() -> None:
-    """glibc gives threads their own heaps, which stay resident after a burst of device accesses."""
-    with suppress(AttributeError):  # another C library
+    """Limit glibc's per-thread heaps, which would stay resident after a burst of device I/O."""
+    with suppress(AttributeError):  # Other C libraries may lack `mallopt`.
         ctypes.CDLL(None).mallopt(M_ARENA_MAX, 2)
 
 
 def _stay_in_memory() -> None:
-    """Memory may be short because of writes that wait for what the daemon does next: it must not
-    wait for a page of its own then. mdmon does the same."""
+    """Lock the daemon in memory, as mdmon does. Writes that wait for the daemon can exhaust memory,
+    and a page fault in the daemon would then deadlock."""
     ctypes.CDLL(None).mlockall(MCL_ALL)
 
 
 def _allocate_without_io() -> None:
-    """An allocation must not wait for the writeback of an array that waits for the daemon."""
+    """Keep memory allocations from waiting for writeback to an array that waits for the daemon."""
     ctypes.CDLL(None).prctl(_PR_SET_IO_FLUSHER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _go_first() -> None:
-    """Among programs that compute, its threads would wait for a processor, and in turn for each
-    other, until leases have run out and the host is fenced. corosync does the same."""
-    for priority in (1, PRIORITY):  # RLIMIT_RTPRIO may allow only the first
+    """Switch to real-time scheduling, as corosync does. On a busy host the threads could otherwise
+    wait for a CPU, and for each other, until the leases expire and the host is fenced."""
+    for priority in (1, PRIORITY):  # RLIMIT_RTPRIO may allow only priority 1.
         with suppress(PermissionError):
             os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(priority))

@@ -1,8 +1,8 @@
-"""Cutting off a node whose key is revoked, in an order that keeps the trusted nodes running.
+"""Revocation of a node's key, in an order that keeps the trusted nodes running.
 
-The revoked node does not know, and takes the lost link for a failure of this node. If it is the
-writer, or can become it, it fences this node. So the writer role moves first, then the link is cut,
-and then the core takes the vote (core/rules/revocation.py).
+The revoked node sees only a lost link and assumes that this node has failed. If it is or can become
+the writer, it will fence this node. So the writer role moves to a trusted node first, then the link
+is cut, and last the core removes the revoked node's vote (`core/rules/revocation.py`).
 """
 
 import asyncio
@@ -29,16 +29,16 @@ from mdcluster.requests.views import names_of
 log = logging.getLogger(__name__)
 
 TRANSFER_S = 10.0
-"""How long the writer role may take to move. It covers an election if the writer has just died."""
+"""The time limit for moving the writer role. It allows for an election if the writer just died."""
 UNBIND_S = 5.0
 POLL_S = 0.1
 NAMES_FILE = "revoked.json"
-"""In the state directory. The journal does not name an unbound node, and fencing needs the name."""
+"""Names of revoked nodes, which fencing needs after the journal has dropped them with the vote."""
 NAMES_MAX_BYTES = 1 << 16
 
 
 class Revocations:
-    """The peers that this daemon has cut off by their keys."""
+    """Tracks the peers that this daemon has disconnected because their keys were revoked."""
 
     def __init__(
         self, state_dir: Path, view: Callable[[], NodeView], feed: Callable[[Event], None]
@@ -49,11 +49,11 @@ class Revocations:
         self._names = _load_names(self._path)
 
     def listed_names(self, runners: Iterable[Life]) -> dict[NodeId, str]:
-        """The names of revoked nodes that still have to be fenced."""
+        """Return the names of the revoked nodes that still run an array and must be fenced."""
         return {life.node: self._names[life.node] for life in runners if life.node in self._names}
 
     def revoke(self, names: set[str]) -> None:
-        """These peers have been cut off. Each counts as revoked until it connects again."""
+        """Record that these peers were cut off. Each counts as revoked until it connects again."""
         if names <= self._revoked:
             return
         self._revoked |= names
@@ -71,7 +71,7 @@ class Revocations:
     def warnings(self) -> list[str]:
         view = self._view()
         if view.role == "writer":
-            return []  # it is taking the vote
+            return []  # As the writer, this node is already removing the revoked node's vote.
         return [
             f"the key of {voter.name} is revoked, but it still has a vote: with the witness it can "
             f"be the writer and fence this node; power {voter.name} off, or withdraw its access to "
@@ -80,13 +80,13 @@ class Revocations:
         ]
 
     def _threatens(self, names: set[str]) -> bool:
-        """Whether one of these is a voter that could be the writer without this node."""
+        """Return whether `names` includes a voter that could be elected without this node."""
         view = self._view()
         others = {v.name for v in view.cluster.voters if v.node not in (None, view.me.node)}
         return bool(others & names) and have_quorum(view.cluster, others)
 
     async def make_safe(self, names: Callable[[], set[str]]) -> None:
-        """Return when these peers can be cut off. ConfigError, with the steps, if they cannot."""
+        """Wait until the named peers can be cut off safely. Raise ConfigError on a timeout."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + TRANSFER_S
         while self._threatens(revoked := names()):
@@ -96,12 +96,14 @@ class Revocations:
             if loop.time() > deadline_s:
                 raise ConfigError(problem)
             if _writer_name(view) in revoked and view.cluster.voter(view.me.node):
-                proposal = f"revoke/{view.me.boot_id}/{view.term}"  # a repeat is a retry
+                # The ID is constant within a term, so repeated proposals count as retries.
+                proposal = f"revoke/{view.me.boot_id}/{view.term}"
                 self._feed(Asked(proposal, HandOver(view.me.node)))
             await asyncio.sleep(POLL_S)
 
     async def before_stop(self, clusterips: Path, peers: Peers, driver: MdDriver) -> None:
-        """Revoke what the next start will refuse: that daemon cannot ask for the writer role."""
+        """Revoke the peers that the next daemon will reject, while the writer role can still move.
+        The next daemon will have no link over which to ask a revoked writer for the role."""
         names = await _refused_at_start(clusterips, peers, driver)
         if self._threatens(names):
             log.warning("revoking the key of %s before the stop", ", ".join(sorted(names)))
@@ -122,7 +124,7 @@ class Revocations:
             witness = view.cluster.witness
             if view.role != "writer" or witness is None or not self._revoked:
                 return
-            # The witness's votes are adjusted once it has stored the unbinding.
+            # The witness's vote count is adjusted only after it has stored the voter's removal.
             adjusted = next_step(view.cluster, witness) == witness
             if adjusted and not electable(view.cluster, self._revoked):
                 return
@@ -134,15 +136,16 @@ def revoked_in(file: ClusterFile) -> set[str]:
 
 
 def rekeyed(old: ClusterFile, new: ClusterFile) -> set[str]:
-    """The nodes that the new file lists with none of their keys."""
+    """Return the nodes that keep none of their old keys in `new`."""
     before = {line.name: set(line.keys) for line in old.nodes if line.keys}
     return {x.name for x in new.nodes if x.name in before and before[x.name].isdisjoint(x.keys)}
 
 
 async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) -> set[str]:
-    """A new key or a deleted line counts only if this node could be fenced while it is down.
+    """Return the peers to revoke before this daemon stops.
 
-    Otherwise it may be part of a change for which all daemons are being stopped.
+    A changed key or a deleted line counts only if arrays stay running, so that this node could be
+    fenced while it is down. Otherwise all daemons may be stopping for a planned change.
     """
     try:
         file = load_cluster_file(clusterips)
@@ -156,7 +159,7 @@ async def _refused_at_start(clusterips: Path, peers: Peers, driver: MdDriver) ->
 
 async def _leaves_arrays_running(driver: MdDriver) -> bool:
     for array in driver.arrays() if driver.outlives_daemon else ():
-        with suppress(MdclusterError):  # it has just been stopped, or md is late
+        with suppress(MdclusterError):  # The array has just stopped, or md is slow to answer.
             if await driver.why_in_use(array):
                 return True
     return False
@@ -167,7 +170,7 @@ def _writer_name(view: NodeView) -> str:
 
 
 def _problem(view: NodeView, revoked: set[str]) -> str:
-    """Why cutting these off now could get this node fenced; '' if it could not."""
+    """Return why cutting off the `revoked` nodes now could get this node fenced, or '' if safe."""
     linked = {name for node, name in view.names if node in view.up}
     if not linked & revoked:
         return ""

@@ -1,4 +1,4 @@
-"""``mdclusterd --sandbox``: supervises a trial cluster of three embedded nodes on this machine."""
+"""`mdclusterd --sandbox`, the supervisor of a local three-node cluster with the embedded driver."""
 
 import ctypes
 import shlex
@@ -53,7 +53,7 @@ Ctrl-C stops the sandbox. Arrays are kept for the next run, until you delete the
 
 
 class _Node:
-    """One child daemon."""
+    """One node of the sandbox, run as a child process."""
 
     def __init__(self, root: Path, name: str) -> None:
         self._name = name
@@ -63,7 +63,7 @@ class _Node:
 
     def _spawn(self) -> subprocess.Popen[bytes]:
         command = [
-            *(sys.executable, "-P", "-m", "mdcluster.daemon.main"),  # -P: not from the cwd
+            *(sys.executable, "-P", "-m", "mdcluster.daemon.main"),  # -P: no imports from the cwd
             f"--config={self._home / 'mdcluster.toml'}",
             f"--clusterips={self._home.parent / 'clusterips'}",
             f"--name={self._name}",
@@ -74,7 +74,7 @@ class _Node:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # Ctrl-C is for the supervisor
+                start_new_session=True,  # Only the supervisor should receive Ctrl-C.
                 preexec_fn=_prepare_child,  # noqa: PLW1509 (the supervisor has no threads)
             )
         (self._home / "pid").write_text(f"{process.pid}\n")
@@ -89,7 +89,7 @@ class _Node:
         return bool(status.uuid and status.writer)
 
     def supervise(self) -> None:
-        """Restart a daemon that was killed or stopped; raise if it failed by itself."""
+        """Restart a daemon that was killed or stopped. Raise ConfigError if it failed by itself."""
         code = self._process.poll()
         if code is None:
             return
@@ -107,14 +107,14 @@ class _Node:
             print(f"Node {self._name} restarted.", flush=True)
 
     def hold_off(self) -> None:
-        """Its site has no power; it starts as soon as it is supervised again."""
+        """Kill the daemon to simulate a power cut. The next `supervise` restarts it at once."""
         self._process.kill()
         self.reap()
         self._restart_at = 0
 
     def terminate(self) -> None:
         self._process.terminate()
-        self._process.send_signal(signal.SIGCONT)  # the user may have frozen it
+        self._process.send_signal(signal.SIGCONT)  # The user may have sent SIGSTOP to the daemon.
 
     def reap(self) -> None:
         try:
@@ -127,11 +127,11 @@ class _Node:
 
 def _prepare_child() -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # never outlive the supervisor
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # Never outlive the supervisor.
 
 
 def run_sandbox(directory: str, *, sites: bool = False) -> None:
-    """Run until a stop signal arrives. Raises MdclusterError."""
+    """Run the sandbox until a stop signal arrives. Raise MdclusterError if it fails."""
     try:
         with open_sandbox(directory, sites=sites) as root:
             _run(root)

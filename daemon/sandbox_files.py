@@ -22,18 +22,18 @@ from mdcluster.mesh.errors import MeshError
 NODES: Final = ("alpha", "beta", "gamma")
 DISKS: Final = ("a", "b", "c", "d")
 SITES: Final = {"alpha": ("east", ("a", "c")), "beta": ("west", ("b", "d"))}
-"""By node: its site, and the disks there. gamma is the voter in a third place."""
+"""Maps a node to its site and that site's disks. The node gamma votes from a third site."""
 DISK_BYTES: Final = 256 << 20
 MARKER: Final = ".mdcluster-sandbox"
-# A socket path has at most 107 bytes; this leaves 16 for NAME in ROOT/alpha/nbd/NAME.sock.
+# A socket path has at most 107 bytes. This limit leaves 16 for NAME in ROOT/alpha/nbd/NAME.sock.
 ROOT_MAX_BYTES: Final = 75
-# Below the ephemeral range, so that no outgoing connection takes a port between two runs.
+# These ports are below the ephemeral range, so no outgoing connection takes one between two runs.
 PORTS: Final = range(12_000, 17_000)
 
 
 @contextmanager
 def open_sandbox(directory: str, *, sites: bool = False) -> Iterator[Path]:
-    """Create or reopen a sandbox and lock it; yields its absolute path."""
+    """Create or reopen a sandbox, lock it, and yield its absolute path."""
     root = Path(os.path.realpath(os.path.expanduser(directory)))
     _check_path(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -62,7 +62,8 @@ def has_sites(root: Path) -> bool:
 
 
 def _check_path(root: Path) -> None:
-    if not str(root).isprintable() or set(str(root)) & set("*?["):  # [driver] members takes globs
+    # The path goes into `[driver] members`, where wildcards would be expanded.
+    if not str(root).isprintable() or set(str(root)) & set("*?["):
         raise ConfigError(
             f"{str(root)!r} contains a wildcard or unprintable character; choose another directory"
         )
@@ -73,7 +74,7 @@ def _check_path(root: Path) -> None:
 
 
 def _create(root: Path, *, sites: bool) -> None:
-    """Writes clusterips last, so that an interrupted creation is completed by the next run."""
+    """Create the files. clusterips comes last, so the next run completes an interrupted attempt."""
     (root / "disks").mkdir(exist_ok=True)
     for name in DISKS:
         with (root / "disks" / name).open("ab") as disk:
@@ -121,7 +122,7 @@ def _check_config(root: Path) -> None:
     for name in NODES:
         config = root / name / "mdcluster.toml"
         run_dir = load_settings(config, required=True).paths.run_dir
-        if run_dir != root / name:  # a copy would run on the original's state and disks
+        if run_dir != root / name:  # A copied sandbox would use the original's state and disks.
             raise ConfigError(
                 f"{config} belongs to a sandbox in {run_dir.parent}; "
                 "move the sandbox back or create a new one"

@@ -1,4 +1,4 @@
-"""The storage box of a sandbox's site, which is off while the file SITE.off exists."""
+"""The simulated storage of a sandbox site, which is powered off while the file SITE.off exists."""
 
 import subprocess
 from pathlib import Path
@@ -29,7 +29,7 @@ class Box:
 
 
 def _take_away(disk: Path, kept: Path) -> None:
-    """A rename would leave the daemons' open files working; I/O fails once a file is deleted."""
+    """Copy the disk aside and delete it. After a mere rename, the daemons' I/O would still work."""
     with disk.open("rb") as source:
         disk.unlink()
         command = ["cp", "--sparse=always", "/dev/stdin", str(kept)]

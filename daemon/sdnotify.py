@@ -1,4 +1,4 @@
-"""Tells systemd how the daemon is: READY, STOPPING, WATCHDOG (sd_notify(3), without a library)."""
+"""Status notifications to systemd (sd_notify(3)), implemented without libsystemd."""
 
 import contextlib
 import os
@@ -6,7 +6,7 @@ import socket
 
 
 class SystemdNotifier:
-    """One datagram per state to ``$NOTIFY_SOCKET``; does nothing where there is none."""
+    """Sends datagrams to `$NOTIFY_SOCKET`, or does nothing if that variable is unset."""
 
     def __init__(self) -> None:
         self._path = os.environ.pop("NOTIFY_SOCKET", "")
@@ -16,7 +16,7 @@ class SystemdNotifier:
         self.watchdog_s = int(usec) / 1_000_000 if usec.isdecimal() and meant else 0.0
 
     def tell(self, *states: str) -> None:
-        """Send states such as ``READY=1``; never waits, never fails."""
+        """Send states such as `READY=1`. This call never blocks or raises."""
         if not self._path:
             return
         address = "\0" + self._path[1:] if self._path.startswith("@") else self._path

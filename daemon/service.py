@@ -1,9 +1,9 @@
-"""One daemon from start to end: what it owns, in which order it is taken and given back.
+"""The daemon's life cycle: start-up, reload and shutdown.
 
-Taken: state directory, identity, memory, process lock, watchdog, members, core, mesh, control
-socket, the copy of /proc/mdstat. Given back the other way round: the process lock last but the
-state directory, for whoever gets it may believe that nothing of this life can still land; the
-watchdog runs on unless that is so of this host.
+Start-up acquires the state directory, journal, watchdog, md driver, process lock, core, members,
+mesh, control socket and mdstat copy. Shutdown releases them in reverse order. A free process lock
+tells other nodes that no write of this incarnation can still land, so the lock is kept while I/O
+is in flight. Likewise, the watchdog stays armed unless this host can no longer write to an array.
 """
 
 import asyncio
@@ -110,10 +110,10 @@ from mdcluster.workers import told_of_threads
 log = logging.getLogger("mdcluster.daemon")
 
 PROTOCOL_VERSIONS = (FIRST_LEVEL, LEVEL)
-"""Lowest and highest spoken; tests/unit/wire/test_formats.py knows when to raise them."""
+"""The lowest and highest wire protocol version. See `tests/unit/wire/test_formats.py`."""
 CONTROL_SOCKET = "control.sock"
 STOP_DEADLINE_S = 5.0
-"""How long the core may take to stop in order; then the daemon ends all the same."""
+"""How long the core may take to stop cleanly before the daemon exits anyway."""
 CLOSE_DEADLINE_S = 5.0
 SECTORS_PER_KIB = 2
 ANNOUNCED_RESTART_MS = 60_000
@@ -121,7 +121,7 @@ ANNOUNCED_RESTART_MS = 60_000
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """What the command line and the files say about this daemon."""
+    """This daemon's configuration, from its command line and its configuration files."""
 
     settings: Settings
     clusterips: Path
@@ -133,7 +133,7 @@ class Place:
 
 
 class Service:
-    """Make it, `run` it once. Signals call `ask_stop`, `ask_restart` and `hang_up`."""
+    """One daemon. Call `run` once. Signal handlers call `ask_stop`, `ask_restart` and `hang_up`."""
 
     def __init__(self, place: Place, notifier: SystemdNotifier) -> None:
         self._place = place
@@ -146,15 +146,14 @@ class Service:
         self._reserving: Reserving | None = None
         self._restarts = False
         self._cpu_is_scarce = False
-        self._hung_up = False  # by a signal that came during the start
+        self._hung_up = False  # True if a SIGHUP arrived during start-up
         self._reloads: set[asyncio.Task[None]] = set()
-        self._quiet = True  # nothing this process sent to a device is under way
+        self._quiet = True  # False if device I/O may still be in flight during shutdown
 
     async def run(self) -> BaseException | None:
-        """Until it was asked to stop, or cannot go on: then what is the fault.
+        """Run until a stop request or a fatal fault, and return the fault or None.
 
-        Raises:
-            MdclusterError: it cannot start; everything taken was given back.
+        If start-up fails, release everything that was acquired and raise MdclusterError.
         """
         async with AsyncExitStack() as owned:
             runtime, view = await self._start(owned)
@@ -177,7 +176,7 @@ class Service:
         self.ask_stop()
 
     def hang_up(self) -> None:
-        """SIGHUP: `reload`, whose errors are logged; during the start, at its end."""
+        """Handle SIGHUP with a reload, which is deferred if start-up has not finished."""
         self._hung_up = self._peers is None
         if self._hung_up:
             return
@@ -191,7 +190,7 @@ class Service:
             self.reload()
 
     async def _prepare_reload(self) -> None:
-        """ConfigError if the keys that clusterips revokes cannot be revoked safely."""
+        """Wait until the keys that clusterips revokes can go safely, or raise ConfigError."""
         try:
             await self._revocations.make_safe(lambda: revoked_in(self._read_files()[1]))
         except ConfigError as error:
@@ -202,16 +201,16 @@ class Service:
         place = self._place
         settings = place.read_settings()
         new = load_cluster_file(place.clusterips)
-        check_names(settings, (node.name for node in new.nodes))  # as the next start will
+        check_names(settings, (node.name for node in new.nodes))  # The next start checks this too.
         line = self._find_self(new)
         self._refuse_to_cut_off(new, line)
         key = load_key_pair(self._settings.paths.state_dir, line, place.clusterips)
         return settings, new, line, key
 
     def reload(self) -> str:
-        """Read both files again; returns what else takes a restart.
+        """Reload clusterips and the settings. Return warnings, such as changes that need a restart.
 
-        ConfigError: one of the files is wrong; nothing is taken of either.
+        If either file is invalid, raise ConfigError and apply neither.
         """
         place = self._place
         try:
@@ -242,7 +241,7 @@ class Service:
         return "; ".join(notes)
 
     def _find_self(self, new: ClusterFile) -> NodeLine:
-        """ConfigError if it takes another daemon to be what this line says."""
+        """Return this node's line in `new`. Raise ConfigError if its change needs a restart."""
         file, before = self._place.clusterips, self._place.line
         line = find_self(new, before.name, ())
         if (line.name, line.addresses) != (before.name, before.addresses):
@@ -250,7 +249,7 @@ class Service:
                 f"{file}: the name or addresses of this node ({line.name}) have changed; restart "
                 "its daemon to apply that"
             )
-        if line.spectator != before.spectator:  # its arrays were started for the other
+        if line.spectator != before.spectator:  # The local arrays were started for the old role.
             now = "a spectator" if line.spectator else "a voter"
             raise ConfigError(
                 f"{file}: this node ({line.name}) is now {now}; restart its daemon to apply that"
@@ -258,7 +257,7 @@ class Service:
         return line
 
     def _refuse_to_cut_off(self, new: ClusterFile, line: NodeLine) -> None:
-        """A node that lives would have to be fenced, for want of a word with it."""
+        """Raise ConfigError if `new` cuts off a running node, which would then need fencing."""
         assert self._peers is not None
         for name in self._peers.cut_off_by(new, line):
             raise ConfigError(
@@ -266,7 +265,7 @@ class Service:
                 "or address; stop its daemon first and start it after the reload"
             )
 
-    # --- start -----------------------------------------------------------------------------
+    # --- Start-up --------------------------------------------------------------------------
 
     async def _start(self, owned: AsyncExitStack) -> tuple[Runtime, Callable[[], NodeView]]:
         settings = self._settings
@@ -337,7 +336,7 @@ class Service:
             owned, runtime, node, peers, members, driver, history, journal
         )
         executor.on_applied = mdstat.applied
-        # Not before: a start that fails again and again would drive all else out of the history.
+        # Record the start only now, or a start that keeps failing would flood the history.
         start = store.memory.start.starts
         observe.tell("daemon_started", {"start": start, "version": VERSION})
         runtime.start()
@@ -361,7 +360,7 @@ class Service:
     def _bind_to_process(self, owned: AsyncExitStack, driver: MdDriver, me: Life) -> None:
         if driver.outlives_daemon:
             owned.enter_context(_helper.running())
-        else:  # the end of this process proves the end of its arrays
+        else:  # Embedded arrays end with this process, so a free lock proves that they are gone.
             owned.callback(self._release, ProcessLock.hold(self._settings.paths.lock_dir, me))
 
     def _member_poll(
@@ -384,7 +383,7 @@ class Service:
         self._witnesses.configure(self._settings.quorum)
 
     def _take_state(self, owned: AsyncExitStack) -> tuple[NodeId, Store, int]:
-        """Who this is, what it must not forget, and the lease that its last life served under."""
+        """Lock the state directory. Return the node ID, the journal and the last run's lease."""
         lock = StateLock.acquire(self._settings.paths.state_dir)
         owned.callback(self._unless_persisting, lock.release)
         identity = load_or_create(lock)
@@ -399,7 +398,7 @@ class Service:
         return NodeId(str(identity.node)), store, lease_before_ms
 
     def _refuse_copy(self, me: NodeId, entries: Iterable[Entry]) -> None:
-        """A state directory that came with a cloned host: it would vote for the other one."""
+        """Refuse a state directory cloned from another host, since it would vote as that host."""
         names = {line.name for line in self._place.cluster_file.nodes}
         for entry in entries:
             voter = entry.state.voter(me) if isinstance(entry.state, ClusterState) else None
@@ -411,8 +410,8 @@ class Service:
                 )
 
     def _refuse_strangers(self, driver: MdDriver) -> None:
-        """The node that ran them is silent: others will believe that its watchdog has ended them,
-        which this one, as it knows of no array here, would feed."""
+        """Refuse to start beside unknown cluster arrays. Other nodes rely on the watchdog to stop
+        those arrays, but this daemon does not know them and would keep feeding the watchdog."""
         if driver.strangers and self._settings.fence.watchdog is not None:
             found = ", ".join(driver.strangers)
             raise DriverError(
@@ -422,13 +421,13 @@ class Service:
             )
 
     def _enter_start(self, store: Store) -> None:
-        """Count this start; remember the longest lease that may be out, the old or the new."""
+        """Count this start in the journal, and store the longer of the old and new lease time."""
         starts = store.memory.start.starts + 1
         lease_ms = max(store.lease_before_ms, starting_timing(self._settings, store).lease_ms)
         store.append([StartRecord(starts, lease_ms, store.memory.start.left)])
 
     def _forget_old_lease_later(self, runtime: Runtime, start: StartRecord, before_ms: int) -> None:
-        """What the last life may have acknowledged is over once its lease has passed here."""
+        """Store the new, shorter lease time once any lease acknowledged earlier has expired."""
         timing = self._settings.timing
         if before_ms > timing.lease_ms:
             record = dataclasses.replace(start, lease_ms=timing.lease_ms)
@@ -530,9 +529,9 @@ class Service:
         history: History,
         journal: TimedJournal,
     ) -> MdstatCopy:
-        """The mesh and the control socket; before them nothing can happen."""
+        """Start the mesh and the control socket, and with them all input from outside the node."""
         paths, view = self._settings.paths, ViewCache(node, runtime)
-        handler: Handler  # it tells the copy what to show, and waits until that is shown
+        handler: Handler  # The handler and the mdstat copy refer to each other.
         mdstat: MdstatCopy = MdstatCopy(
             paths.run_dir,
             lambda: handler.mdstat(mdstat.unreported),
@@ -671,10 +670,10 @@ class Service:
     def _spectators(self) -> frozenset[str]:
         return frozenset(line.name for line in self._place.cluster_file.nodes if line.spectator)
 
-    # --- end -------------------------------------------------------------------------------
+    # --- Shutdown --------------------------------------------------------------------------
 
     async def _until_stopped(self, runtime: Runtime, view: Callable[[], NodeView]) -> None:
-        """Until the core ended by itself, or was asked to and had its time."""
+        """Wait until the core ends, or until the deadline that follows a stop request."""
         asked = asyncio.create_task(self._stop.wait())
         ended = asyncio.create_task(runtime.ended.wait())
         await asyncio.wait([asked, ended], return_when=asyncio.FIRST_COMPLETED)
@@ -697,7 +696,7 @@ class Service:
             log.info("stopped cleanly")
 
     async def _close_devices(self, driver: MdDriver, members: Members) -> None:
-        """Cut clients off and wait until nothing that was sent to a device can still land."""
+        """Disconnect the driver's clients, and wait until no device I/O is in flight."""
         self._quiet = False
         try:
             async with asyncio.timeout(CLOSE_DEADLINE_S):
@@ -717,13 +716,14 @@ class Service:
             await record_departures(runtime.left, store, members)
 
     def _close_watchdog(self, watchdog: Watchdog | NoWatchdog) -> None:
-        """Embedded arrays have ended with what this process sent; those of the kernel run on,
-        unless the core knows of none."""
+        """Disarm the watchdog only if this host can no longer write. Embedded arrays end with their
+        last I/O, but kernel arrays keep running unless the core reports that none is left."""
         ended = self._settings.driver.kind == "embedded" or watchdog.harmless
         watchdog.close(stop=self._quiet and ended)
 
     def _unless_persisting(self, give_back: Callable[[], None]) -> None:
-        """A write that hangs may still land in the journal: it would damage the next daemon's."""
+        """Call `give_back` unless a journal write is still in flight. That write could corrupt the
+        journal of a new daemon, so the state directory must stay locked."""
         if self._runtime is None or not self._runtime.persisting:
             give_back()
 
@@ -732,7 +732,7 @@ class Service:
             process_lock.release()
 
     async def _warn(self) -> None:
-        """Of what `--check` warns of, too: not everybody runs that."""
+        """Log the warnings of `mdclusterd --check`, since not every administrator runs it."""
         place = self._place
         found = configuration_findings(
             self._settings, place.cluster_file, place.settings_file, place.clusterips
@@ -741,9 +741,9 @@ class Service:
             log.warning("%s", finding.text)
 
     async def _tell_systemd(self, runtime: Runtime) -> None:
-        """systemd's watchdog: fed only if the core can still be stepped.
+        """Feed systemd's watchdog as long as the core still processes events.
 
-        It is asked to: a node without a vote that hears nobody has nothing to do by itself.
+        A `Tick` forces a step, because an isolated non-voter has no events of its own.
         """
         if not self._notifier.watchdog_s:
             return

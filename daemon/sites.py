@@ -1,4 +1,4 @@
-"""Sites in a daemon: those of its members, and warnings about what one site would take with it."""
+"""Detection of each member's site, and warnings about site layouts that risk the quorum."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ POLL_S = 2.0
 async def report_member_sites(
     sites: Callable[[], Sites], members: Members, feed: Callable[[Event], None]
 ) -> None:
-    """Until cancelled. A device that has vanished keeps the site that it had."""
+    """Report the members' sites to the core until cancelled. A vanished device keeps its site."""
     told = SitesFound(())
     while True:
         known = [member for state in members.arrays() for member in state.members]
@@ -71,7 +71,7 @@ def _quorum_warnings(settings: Settings, file: ClusterFile, site: str) -> Iterat
 
 
 def _is_at(settings: Settings, file: ClusterFile, site: str) -> bool:
-    """Whether the witness depends on this site."""
+    """Return whether the witness would be lost together with `site`."""
     quorum = settings.quorum
     if quorum.disk:
         return settings.sites.of([quorum.disk]) == [site]

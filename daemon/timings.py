@@ -1,4 +1,4 @@
-"""Which timings a daemon starts with, and how its parts follow the cluster's later ones."""
+"""The timings that a daemon starts with, and access to timings that are committed later."""
 
 from dataclasses import replace
 from typing import cast
@@ -13,11 +13,11 @@ from mdcluster.mesh.hello import Hello
 from mdcluster.runtime.store import Store
 
 READ_AT_START = ("watchdog_ms", "write_deadline_ms", "hold_deadline_ms")
-"""The watchdog and the md drivers get these once."""
+"""Timings that a reload cannot change, because the watchdog and the md drivers read them once."""
 
 
 def starting_timing(settings: Settings, store: Store) -> Timing:
-    """A cluster at feature level 2 keeps that level's defaults, which its older nodes use."""
+    """Return the initial timings. A cluster at feature level 2 keeps its older nodes' defaults."""
     record = store.memory.entries.get(CLUSTER_KEY)
     if record and isinstance(record.entry.state, ClusterState) and not record.entry.state.timing:
         return settings.level_2_timing
@@ -25,13 +25,14 @@ def starting_timing(settings: Settings, store: Store) -> Timing:
 
 
 def current_hello(node: Node, hello: Hello) -> Hello:
-    """`hello` with the feature level and the timings of the stored cluster entry."""
+    """Return `hello` with the feature level and the timings of the stored cluster entry."""
     cluster, upgrade = node.ledger.cluster, node.upgrade
     timing = upgrade.base_timing
     return replace(
         hello,
         versions=(cluster.level, LEVEL),
-        # A node that ignores committed timings is safe only among others that do the same.
+        # "/reset" keeps nodes started with `--reset-timing` apart from nodes that use committed
+        # timings, because mixing the two is unsafe.
         timing_digest=digest(timing) + "/reset" * upgrade.resetting,
         watchdog_ms=timing.watchdog_ms if cluster.timing and not upgrade.resetting else None,
     )
@@ -46,5 +47,5 @@ class _LiveTiming:
 
 
 def with_live_timing(settings: Settings, node: Node) -> Settings:
-    """Settings whose `timing` always reads the values in force. Fencing by time depends on that."""
+    """Return settings whose `timing` tracks the values in force, as time-based fencing requires."""
     return replace(settings, timing=cast(Timing, _LiveTiming(node.env)))

@@ -1,4 +1,4 @@
-"""The disks of this host as candidates for members, reservations and the witness. Read-only."""
+"""Read-only survey of this host's disks as candidates for members, reservations and the witness."""
 
 from pathlib import Path
 
@@ -31,7 +31,7 @@ def describe(path: str) -> Disk:
 def _is_used_witness(path: str) -> bool:
     try:
         return bool(QuorumDisk(path).read().registers)
-    except MdclusterError:  # damaged
+    except MdclusterError:  # A damaged quorum disk counts as used.
         return True
 
 

@@ -1,4 +1,4 @@
-"""The operations that `mdcadm --setup` can request from a host. Each one can be repeated."""
+"""The operations that `mdcadm --setup` can request from a host. All of them are idempotent."""
 
 import errno
 import ipaddress
@@ -31,7 +31,7 @@ CONNECT_LIMIT_S = 10
 
 
 class LocalHost:
-    """name: as with `mdclusterd --name`."""
+    """Runs set-up operations on this host. `name` is the value of `mdclusterd --name`, if any."""
 
     def __init__(self, settings_file: Path, clusterips: Path, name: str | None) -> None:
         self._files = {File.SETTINGS: settings_file, File.CLUSTERIPS: clusterips}
@@ -80,7 +80,7 @@ class LocalHost:
         return [disks.describe(path) for path in candidates(patterns)]
 
     def listen(self, host: str, port: int) -> None:
-        """Stands in for the daemon, so that the other hosts can try the network."""
+        """Listen on the daemon's port, so that the other hosts can test the network."""
         try:
             family = socket.getaddrinfo(host, port)[0][0]
             self._listener = socket.create_server((host, port), family=family, backlog=64)
@@ -93,7 +93,7 @@ class LocalHost:
             ) from None
 
     def _unit_may_listen(self) -> bool:
-        """A daemon that is still starting has no control socket yet."""
+        """Return whether a daemon may own the port. A starting daemon has no control socket yet."""
         return (self.settings.paths.state_dir / "lock").exists()
 
     def connect(self, host: str, port: int) -> None:
@@ -106,7 +106,7 @@ class LocalHost:
             ) from None
 
     def self_test(self) -> None:
-        """Once per boot, since the kernel stays the same."""
+        """Run the kernel self-test, unless it has already passed since this boot."""
         mark = self.settings.paths.run_dir / "self-test.passed"
         if mark.exists():
             return
@@ -153,7 +153,7 @@ class LocalHost:
         return None
 
     def arrays_of(self, node: str) -> list[str]:
-        """The arrays that this node may still write to."""
+        """Return the names of the arrays that `node` may still write to."""
         with Client(self._socket) as client:
             names = [one.name for one in client.ask(Verb.ARRAYS, NoArgs(), ArrayList).arrays]
             details = [client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail) for name in names]
@@ -168,7 +168,7 @@ class LocalHost:
 
 
 def _module(name: str) -> list[str]:
-    """-P: never import from the working directory."""
+    """Return the command that runs a module. `-P` prevents imports from the working directory."""
     return [sys.executable, "-P", "-m", f"mdcluster.{name}"]
 
 

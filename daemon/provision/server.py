@@ -1,4 +1,4 @@
-"""Answers the requests of one `mdcadm --setup` on standard input and output."""
+"""The request loop of `mdclusterd --provision`, on standard input and output."""
 
 import fcntl
 import json
@@ -18,15 +18,15 @@ from mdcluster.errors import MdclusterError
 from mdcluster.version import VERSION
 
 LOCK_WAIT_S = 300
-"""The helper of an interrupted command finishes its last request first."""
+"""How long to wait for the helper of an interrupted set-up to finish its last request."""
 
 
 def serve(host: LocalHost) -> int:
-    logging.disable()  # the self-test would report the errors that it injects
-    for number in (signal.SIGINT, signal.SIGHUP):  # only the end of the input stops it
+    logging.disable()  # The self-test would log the errors that it injects.
+    for number in (signal.SIGINT, signal.SIGHUP):  # The helper stops only when its input ends.
         signal.signal(number, signal.SIG_IGN)
     with suppress(BrokenPipeError), open(os.dup(1), "w", encoding="utf-8") as replies:
-        os.dup2(2, 1)  # a stray print must not pass for a reply
+        os.dup2(2, 1)  # Send stray prints to stderr, where they cannot be mistaken for replies.
         _send(replies, GREETING + VERSION)
         lock = None
         for line in sys.stdin:

@@ -19,7 +19,7 @@ from mdcluster.files import sync_dir
 COMMAND_LIMIT_S: Final = 600
 UNITS: Final = ("mdclusterd.service", "mdcluster-monitor.service", "mdcluster-check.timer")
 SYSTEMD: Final = Path("/etc/systemd")
-# modules-load.d would obey the blacklist that some distributions have for softdog.
+# The unit loads softdog itself, because modules-load.d obeys some distributions' blacklist of it.
 _SOFTDOG: Final = "[Service]\nExecStartPre=+modprobe softdog\n"
 _NO_REBOOT_WATCHDOG: Final = "[Manager]\nRebootWatchdogSec=off\n"
 
@@ -46,7 +46,7 @@ def run_checked(*command: str) -> None:
 
 
 def replace_file(path: Path, text: str, *, private: bool = False) -> None:
-    """Atomic and durable. The old contents stay in a backup beside it."""
+    """Replace a file atomically and durably, and keep the old contents in a backup beside it."""
     path, data, mode = path.resolve(), text.encode(), 0o644
     if path.exists():
         if path.read_bytes() == data:
@@ -72,15 +72,15 @@ def replace_file(path: Path, text: str, *, private: bool = False) -> None:
 
 
 def watchdog_users(proc: Path = Path("/proc")) -> Iterator[tuple[str, str]]:
-    """Each watchdog that a program has open, with that program's name."""
+    """Yield each open watchdog device with the name of the program that has it open."""
     for link in iglob(f"{proc}/[0-9]*/fd/*"):
-        with suppress(OSError):  # it has just been closed
+        with suppress(OSError):  # The descriptor has just been closed.
             if (device := os.readlink(link)).startswith("/dev/watchdog"):
                 yield device, (Path(link).parents[1] / "comm").read_text().strip()
 
 
 def prepare_watchdog(device: Path) -> None:
-    """The steps of docs/guide/FENCING.md, Watchdog."""
+    """Prepare the host for watchdog fencing, as `docs/guide/FENCING.md` describes."""
     if not device.exists() or Path("/sys/module/softdog").exists():
         replace_file(SYSTEMD / "system/mdclusterd.service.d/softdog.conf", _SOFTDOG)
         run_checked("modprobe", "softdog")
@@ -96,7 +96,7 @@ def start_units() -> None:
     except SetupError as error:
         log = run(["journalctl", "--unit", UNITS[0], "--lines=5", "--output=cat"]).out
         raise SetupError(f"{error}\n{log}") from None
-    run_checked("sync", "--file-system", "/etc")  # or a fence drill could undo the enabling
+    run_checked("sync", "--file-system", "/etc")  # A fence drill could lose the unsynced links.
 
 
 def stop_units() -> None:
