@@ -1,4 +1,4 @@
-"""Access to the control socket: the read-only group, and the names of those who change things."""
+"""Access rules of the control socket: the read-only group, and the user names of callers."""
 
 import asyncio
 import grp
@@ -23,21 +23,21 @@ READ_ONLY_VERBS: Final = frozenset(
     }
 )
 READERS_MAX: Final = 16
-"""Counted apart from other clients, so that readers cannot lock root out."""
+"""The limit on read-only clients. They are counted separately, so they cannot lock root out."""
 READER_PAUSE_S: Final = 0.01
-"""Between two requests of all readers together, so that they cannot starve the heartbeats."""
+"""The delay per request, shared by all read-only clients so they cannot starve heartbeats."""
 LOOKUP_MAX_S: Final = 1.0
 
 
 class Caller(NamedTuple):
-    """The names for :class:`Credentials`."""
+    """The user names for the two IDs in `Credentials`."""
 
     user: str
     login: str
 
 
 class UserNames:
-    """Cached, and looked up in a thread: a directory service may hang."""
+    """A cache of user names. Lookups run in a thread, because a directory service may hang."""
 
     def __init__(self) -> None:
         self._lookups: dict[int, asyncio.Future[str]] = {}
@@ -57,7 +57,7 @@ class UserNames:
 
 
 def is_read_only(request: Request) -> bool:
-    """Dry runs are not: they open devices that the client names."""
+    """Return whether a read-only client may send this. Dry runs may not: they open any device."""
     return request.verb in READ_ONLY_VERBS and not request.dry_run
 
 
@@ -69,6 +69,6 @@ def group_id(name: str) -> int | None:
 
 
 def group_warnings(name: str) -> Iterator[str]:
-    """Not an error: arrays must start even if monitoring cannot."""
+    """Warn if the group is missing. Arrays must start even without it, so this is no error."""
     if name and group_id(name) is None:
         yield f"control.read_group: there is no group {name!r}; create it and restart mdclusterd"

@@ -1,8 +1,7 @@
-"""Data of the answers about arrays: what each verb gives.
+"""Reply data of the control verbs that concern arrays.
 
-``arrays``: ArrayList; ``detail``: ArrayDetail; ``mdstat``: MdstatData; ``create`` and
-``assemble``: Started; ``wait``: SyncInfo (or nothing) while it waits, Waited at its end. Sizes
-and positions are in sectors of 512 bytes; UUIDs in the canonical form (8-4-4-4-12).
+`docs/reference/CONTROL.md` lists the type that each verb returns. Sizes and positions are in
+512-byte sectors. UUIDs have the canonical form (8-4-4-4-12).
 """
 
 from enum import StrEnum
@@ -12,10 +11,10 @@ from mdcluster.core.cures import Cure
 
 
 class Waiting(NamedTuple):
-    """Something that does not go on: what it is (an array, a node, the cluster), and why.
+    """A blocked operation. Its `subject` is an array, a node or the cluster.
 
-    cause: a value of :class:`mdcluster.core.waits.Cause`. by: who is waited for: names of nodes,
-    UUIDs of devices. ends: completes "this ends when ...". cures: the commands that it names.
+    `cause` is a `Cause` value. `by` lists the node names and device UUIDs being waited for.
+    `ends` completes the sentence "this ends when ...", and `cures` lists the commands in `ends`.
     """
 
     subject: str
@@ -28,21 +27,20 @@ class Waiting(NamedTuple):
 
     @property
     def key(self) -> tuple[str, str, tuple[str, ...]]:
-        """The same subject that waits for the same cause by the same nodes is the same wait,
-        however its words change."""
+        """The identity of this wait, which stays the same when its wording changes."""
         return self.subject, self.cause, self.by
 
 
 class Health(StrEnum):
-    """As seen from the answering node."""
+    """The health of an array or the cluster, as seen from the answering node."""
 
     HEALTHY = "healthy"
-    DEGRADED = "degraded"  # redundancy is lost, or another node has a problem
-    BLOCKED = "blocked"  # I/O waits or fails on this node, or on all
+    DEGRADED = "degraded"  # Redundancy is lost, or another node has a problem.
+    BLOCKED = "blocked"  # I/O waits or fails on this node, or on all nodes.
 
 
 class ArrayBrief(NamedTuple):
-    """active: meant to run; running: on how many nodes it does. set_name: as in ArrayDetail."""
+    """A summary of an array. `active` means that it should run. `running` counts its nodes."""
 
     name: str
     uuid: str
@@ -52,20 +50,20 @@ class ArrayBrief(NamedTuple):
     running: int = 0
     degraded: int = 0
     set_name: str = ""
-    stopped_here: bool = False  # as in ArrayDetail
+    stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     exclusive: bool = False
-    unowned: bool = False  # exclusive and not activated, but the writer syncs and checks it
+    unowned: bool = False  # True if the array is exclusive, and only the writer runs it, for syncs
 
 
 class ArrayList(NamedTuple):
     """All arrays of the cluster."""
 
     arrays: tuple[ArrayBrief, ...]
-    default_scope: str = "cluster"  # of assemble and stop on this node
+    default_scope: str = "cluster"  # the `Scope` of this node's assemble and stop requests
 
 
 class MemberWord(StrEnum):
-    """As :class:`mdcluster.core.model.MemberState`."""
+    """A member's state. The values mirror the core's `MemberState`."""
 
     IN_SYNC = "in_sync"
     RECOVERING = "recovering"
@@ -74,10 +72,10 @@ class MemberWord(StrEnum):
 
 
 class MemberInfo(NamedTuple):
-    """A member; ``path``, ``major``, ``minor`` as on this node, '' and 0 where it has none.
+    """One member. `path`, `major` and `minor` are this node's, or '' and 0 if it lacks the device.
 
-    replacement: it is recovering to take the role of another one, which has it until then.
-    former_path: where it was on this node, while it is not to be found there.
+    `replacement` is True while the member recovers to take over the role of an active member.
+    `former_path` is the last known path of a device that this node can no longer find.
     """
 
     number: int
@@ -89,14 +87,14 @@ class MemberInfo(NamedTuple):
     minor: int = 0
     replacement: bool = False
     former_path: str = ""
-    write_cache: str = ""  # these three only in the answer to `detail`; '': unknown
+    write_cache: str = ""  # '' if unknown. Only `detail` replies set this, `fua` and `ordering`.
     fua: bool = False
     ordering: str = ""
-    snapshot: str = ""  # the snapshot that it holds; it counts as faulty meanwhile
+    snapshot: str = ""  # the name of the snapshot on this member, whose state is then faulty
 
 
 class SyncWord(StrEnum):
-    """As :class:`mdcluster.core.model.SyncKind`."""
+    """The kind of a sync operation. The values mirror the core's `SyncKind`."""
 
     RESYNC = "resync"
     RECOVER = "recover"
@@ -106,14 +104,12 @@ class SyncWord(StrEnum):
 
 
 class SyncState(StrEnum):
-    """Whether a pass goes on."""
-
     RUNNING = "running"
-    PENDING = "pending"  # begun, and nothing is copied now
+    PENDING = "pending"  # The sync has begun, but is not copying at the moment.
 
 
 class SyncInfo(NamedTuple):
-    """``eta_s`` is None while it cannot be told."""
+    """The progress of a sync operation. `eta_s` is None while there is no estimate."""
 
     kind: SyncWord
     state: SyncState
@@ -124,7 +120,8 @@ class SyncInfo(NamedTuple):
 
 
 class BitmapInfo(NamedTuple):
-    """chunks: of one slot; slots_dirty: of lives that have ended."""
+    """An array's write-intent bitmaps. `chunks` is the number of bits in each node's slot.
+    `slots_dirty` counts the slots of ended incarnations that still need a resync."""
 
     chunk_sectors: int
     chunks: int
@@ -141,7 +138,7 @@ class ArrayWord(StrEnum):
 
 
 class CheckInfo(NamedTuple):
-    """A check or repair that ran to its end. started: seconds since the epoch."""
+    """The result of a completed check or repair. `started_s` is in seconds since the epoch."""
 
     kind: SyncWord
     started_s: int
@@ -149,7 +146,7 @@ class CheckInfo(NamedTuple):
 
 
 class SnapshotInfo(NamedTuple):
-    """A member that was split off; also the reply to ``split``. See docs/json/detail.json."""
+    """A member that was split off as a snapshot. `docs/json/detail.json` describes the fields."""
 
     name: str
     uuid: str
@@ -163,7 +160,7 @@ class SnapshotInfo(NamedTuple):
 
 
 class SiteInfo(NamedTuple):
-    """members: their UUIDs. complete: those in sync hold all data of the array."""
+    """One site's members, by UUID. `complete` is True if its in-sync members hold all the data."""
 
     name: str
     members: tuple[str, ...]
@@ -171,20 +168,20 @@ class SiteInfo(NamedTuple):
 
 
 class SectorRange(NamedTuple):
-    """In the array, not on a member."""
+    """A range of sectors, relative to the array rather than to a member."""
 
     start_sectors: int
     length_sectors: int
 
 
 class ArrayDetail(NamedTuple):
-    """All that ``--detail`` prints. size: used of each member; array: what users see.
+    """The data that `mdcadm --detail` prints.
 
-    set_name: the name in the superblocks, where it is not ``name`` alone (``HOST:NAME``, or what
-    ``--name`` said of an array that was created as another device).
-    running: names of the nodes that may write to it. created and updated: seconds since the epoch.
-    mismatched: what the latest check or repair found different (md's mismatch_cnt). paused: since
-    when nothing is copied in it, in seconds since the epoch; 0: it is not paused.
+    `size_sectors` is the space used on each member, and `array_sectors` is the array's capacity.
+    `set_name` is the name in the superblocks (such as HOST:NAME), or '' if it equals `name`.
+    `running` names the nodes that may write to the array. `mismatched_sectors` is md's mismatch_cnt
+    for the latest check or repair. Times are in seconds since the epoch, and `paused_s` is 0 unless
+    syncs are paused.
     """
 
     name: str
@@ -209,27 +206,24 @@ class ArrayDetail(NamedTuple):
     mismatched_sectors: int = 0
     readonly: bool = False
     paused_s: int = 0
-    nbd_uri: str = ""  # of an embedded array that runs on this node
-    stopped_here: bool = False  # by a stop or start on single nodes
+    nbd_uri: str = ""  # set only for an embedded array that runs on this node
+    stopped_here: bool = False  # True if the array is stopped on this node but may run on others
     last_check: CheckInfo | None = None
-    exclusive: bool = False  # runs only where it was activated: see `running`
-    snapshot: SnapshotInfo | None = None  # of this array, or the one that it is
+    exclusive: bool = False  # True if the array runs only on the node that activated it
+    snapshot: SnapshotInfo | None = None  # this array's snapshot; for a snapshot, its own data
     forked: tuple[str, ...] = ()  # paths of the disks that hold the other half of a fork
-    crash_repair: SyncInfo | None = None  # never in `sync`: nothing waits for it
+    crash_repair: SyncInfo | None = None  # kept out of `sync`, since nothing waits for this repair
     block_bytes: int = 512
     sites: tuple[SiteInfo, ...] = ()
-    write_mostly: tuple[str, ...] = ()  # UUIDs of members
-    health: Health | None = None  # None: the daemon is too old to say
-    problems: tuple[Waiting, ...] = ()  # why it is not healthy, the worst first
-    serving: tuple[str, ...] = ()  # those of `running` that answer
-    unreadable: tuple[SectorRange, ...] = ()  # no member can supply them
+    write_mostly: tuple[str, ...] = ()  # UUIDs of the write-mostly members
+    health: Health | None = None  # None if the daemon is too old to report health
+    problems: tuple[Waiting, ...] = ()  # the reasons why the array is unhealthy, worst first
+    serving: tuple[str, ...] = ()  # the nodes in `running` that are responding
+    unreadable: tuple[SectorRange, ...] = ()  # ranges that no member can read
 
 
 class MdstatArray(NamedTuple):
-    """One array of ``--mdstat``; ``device`` as in /proc/mdstat (``md_NAME``, ``mdN``).
-
-    mismatched: as in :class:`ArrayDetail`.
-    """
+    """One array in `--mdstat`. `device` is its name in /proc/mdstat (`md_NAME` or `mdN`)."""
 
     device: str
     state: ArrayWord
@@ -246,24 +240,24 @@ class MdstatArray(NamedTuple):
     uuid: str = ""
     mismatched_sectors: int = 0
     health: Health = Health.HEALTHY
-    causes: tuple[str, ...] = ()  # of the problems in ArrayDetail
-    serving: int | None = None  # how many nodes run it and answer; None: unknown
+    causes: tuple[str, ...] = ()  # the cause codes of `ArrayDetail.problems`
+    serving: int | None = None  # the number of responding nodes that run the array; None if unknown
 
 
 class MdstatData(NamedTuple):
-    """What --mdstat prints."""
+    """The data that `mdcadm --mdstat` prints."""
 
     arrays: tuple[MdstatArray, ...]
 
 
 class Waited(NamedTuple):
-    """The end of ``wait``: False if there was nothing to wait for."""
+    """The final reply to `wait`. `waited` is False if there was nothing to wait for."""
 
     waited: bool
 
 
 class Started(NamedTuple):
-    """What ``create`` and ``assemble`` give: which nodes run it, with how many members."""
+    """The reply to `create` and `assemble`: the nodes that run the array, and its member counts."""
 
     name: str
     running: tuple[str, ...] = ()
@@ -271,5 +265,5 @@ class Started(NamedTuple):
     raid_disks: int = 0
     spare_disks: int = 0
     rebuilding_disks: int = 0
-    nbd_uri: str = ""  # as in ArrayDetail
-    pending: tuple[str, ...] = ()  # nodes that are meant to run it, and do not yet
+    nbd_uri: str = ""  # set only for an embedded array that runs on this node
+    pending: tuple[str, ...] = ()  # nodes that should run the array but have not started it yet

@@ -1,4 +1,4 @@
-"""Data of the answers to `checkup` and `diagnostics`."""
+"""Reply data of the `checkup` and `diagnostics` verbs."""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 class Severity(StrEnum):
     WARNING = "warning"
-    ERROR = "error"  # data or availability is at risk
+    ERROR = "error"  # Data or availability is at risk.
 
 
 class Topic(StrEnum):
@@ -25,7 +25,7 @@ class Topic(StrEnum):
 
 
 class Finding(NamedTuple):
-    """text: the fault, then its cure. nodes: where it was found; empty for the whole cluster."""
+    """A problem and its cure, in `text`. `nodes` is empty for a problem of the whole cluster."""
 
     severity: str
     topic: str
@@ -39,7 +39,7 @@ class Setting(NamedTuple):
 
 
 class MemberPaths(NamedTuple):
-    """How many working paths a node has to a member."""
+    """The number of working paths from a node to a member."""
 
     array: str
     uuid: str
@@ -47,7 +47,7 @@ class MemberPaths(NamedTuple):
 
 
 class Power(NamedTuple):
-    """What the fence agent says of a node: on, off or unknown."""
+    """A node's power state according to the fence agent: "on", "off" or "unknown"."""
 
     node: str
     power: str
@@ -55,7 +55,7 @@ class Power(NamedTuple):
 
 
 class Checkup(NamedTuple):
-    """One daemon's examination of itself. settings: those that all nodes should share."""
+    """One daemon's results for `--doctor`. `settings` lists values that all nodes should share."""
 
     node: str
     time_ms: int
@@ -81,7 +81,7 @@ def warnings(topic: Topic, *texts: str) -> list[Finding]:
 
 
 def verdict(findings: tuple[Finding, ...]) -> str:
-    """ "1 error, 2 warnings", or "no problems found"."""
+    """Return a summary such as "1 error, 2 warnings" or "no problems found"."""
     counts = {word: sum(one.severity == word for one in findings) for word in reversed(Severity)}
     parts = [f"{count} {word}{'s' * (count > 1)}" for word, count in counts.items() if count]
     return ", ".join(parts) or "no problems found"

@@ -1,10 +1,10 @@
-"""A small synchronous client of the local daemon; imports little, for ``mdcadm`` must start fast.
+"""A synchronous client of the control socket. It imports little, so that `mdcadm` starts fast.
 
 >>> with Client(socket_path()) as client:
 ...     status = client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
 """
 
-import _socket as socket  # the socket module adds enums that cost a tenth of the start
+import _socket as socket  # The `socket` module builds enums that add a tenth to the start-up time.
 import errno
 import os
 import time
@@ -39,23 +39,22 @@ from mdcluster.core.reasons import Code, Reason
 CONNECT_MAX_S = 2.0
 RETRY_S = 0.25
 PATIENCE_S = 60.0
-"""How long a daemon that was lost is expected back: it may take ten seconds to stop, and on a busy
-host longer to start."""
+"""How long to wait for a lost daemon. It can take 10 s to stop, and longer to start under load."""
 WAIT_PATIENCE = 10
-"""So many times as long for `wait`, which may have gone on for days."""
+"""The factor by which `wait` extends `PATIENCE_S`, since a wait may have been running for days."""
 
 T = TypeVar("T")
 Progress = Callable[[Reply], None]
 
 
 def socket_path(option: str | None = None) -> str:
-    """The control socket: as given, else of the environment, else the default."""
+    """Return the socket path from `option`, else from the environment, else the default."""
     return option or os.environ.get(SOCKET_ENV) or SOCKET_PATH
 
 
 NOTHING_CHANGED: Final = legacy.NOTHING_CHANGED
 _NOT_FORWARDED: Final = (Code.NO_WRITER, Code.UNAVAILABLE)
-"""The daemon did not ask the writer, so it cannot know what an earlier attempt achieved."""
+"""Refusals made without asking the writer, which leave the outcome of an earlier try unknown."""
 PERHAPS_BEFORE: Final = (
     "the request was sent before the connection was lost, so the change may have been made; "
     "check mdcadm --history before you retry"
@@ -63,7 +62,7 @@ PERHAPS_BEFORE: Final = (
 
 
 class RefusedError(ControlError):
-    """The daemon said no; the text is its reason. ``verb`` is what was asked."""
+    """The daemon refused a request for `verb`. The error text is the daemon's reason."""
 
     def __init__(self, verb: Verb, text: str) -> None:
         self.verb = verb
@@ -72,10 +71,10 @@ class RefusedError(ControlError):
 
 
 class Client:
-    """One connection, opened on the first request; not for use from several threads.
+    """A connection to the daemon, opened by the first request. It is not thread-safe.
 
-    silence_s: how long the daemon may send nothing while a reply is due. patience_s: how long
-    a request whose connection was lost is sent again, counted from what was heard last.
+    `silence_s` limits how long the daemon may stay silent while a reply is due. `patience_s` limits
+    how long a request is retried after a lost connection, counted from the last data received.
     """
 
     def __init__(
@@ -105,27 +104,26 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """End the connection; the next request opens a new one."""
+        """Close the connection. The next request opens a new connection."""
         if self._socket is not None:
             self._socket.close()
         self._socket = None
         self._buffer.clear()
 
     def ask(self, verb: Verb, args: Args, data: type[T], progress: Progress | None = None) -> T:
-        """Like :meth:`call`, with the data of the answer checked and typed."""
+        """Send a request with `call`, and return the reply's data validated as the type `data`."""
         reply = self.call(verb, args, progress)
         return build(data, reply.data, f"answer to {verb}", strict=False)
 
     def call(
         self, verb: Verb, args: Args, progress: Progress | None = None, *, dry_run: bool = False
     ) -> Reply:
-        """The final ``done`` reply; :class:`RefusedError` for ``refused``.
+        """Send a request and return its final `done` reply, or raise RefusedError.
 
-        ``progress`` sees every ``waiting`` reply. A connection that is lost (the daemon restarts)
-        is opened again and the request repeated, as long as there is patience: a change carries
-        its proposal id, so it is never executed twice. Raises :class:`NoDaemonError`,
-        :class:`LostError`, :class:`ProtocolError`. dry_run: nothing is changed, the data of the
-        reply are a :class:`mdcluster.control.plan.PlanData`.
+        `progress` is called with every `waiting` reply. With `dry_run`, nothing is changed and the
+        reply holds a `PlanData`. After a lost connection, the request is retried for `patience_s`.
+        A retried change keeps its proposal ID, so it never runs twice. Other failures raise
+        NoDaemonError, LostError or ProtocolError.
         """
         lost: LostError | None = None
         changes = isinstance(args, ChangeArgs) and not dry_run
@@ -141,7 +139,7 @@ class Client:
                 raise RefusedError(verb, told) from None
             except NoDaemonError:
                 self.close()
-                if lost is None:  # nothing was ever sent
+                if lost is None:  # The request was never sent, so there is nothing to retry.
                     raise
             except LostError as error:
                 self.close()
@@ -159,7 +157,7 @@ class Client:
         raise lost
 
     def events(self, kinds: tuple[str, ...] = ()) -> Iterator[EventLine]:
-        """Events as they come, until the daemon ends the stream (:class:`LostError`)."""
+        """Yield events as they arrive. Raise LostError when the daemon closes the connection."""
         number = self._send(Verb.EVENTS, EventsArgs(kinds))
         while True:
             answer = self._receive()
@@ -170,15 +168,15 @@ class Client:
                 return
 
     def subscribe(self, kinds: tuple[str, ...] = ()) -> None:
-        """Ask for events; they come with `take`. One connection for this alone is simplest."""
+        """Subscribe to events, which `take` then returns. Prefer a dedicated connection."""
         self._send(Verb.EVENTS, EventsArgs(kinds))
 
     def fileno(self) -> int:
-        """For select: readable when `take` would not wait."""
+        """Return a descriptor for `select`, which is readable when `take` would not block."""
         return self._connected().fileno()
 
     def take(self) -> list[Reply | EventLine]:
-        """What the daemon has sent by now, after one read; :class:`LostError` if it hung up."""
+        """Read once and return all complete messages. Raise LostError if the daemon hung up."""
         if len(self._buffer) > LINE_MAX_BYTES:
             raise ProtocolError(f"the daemon sent a line of more than {LINE_MAX_BYTES} bytes")
         self._buffer += self._read()
@@ -210,7 +208,7 @@ class Client:
         except OSError as error:
             if error.errno not in (errno.EPIPE, errno.ECONNRESET):
                 raise LostError(f"cannot send to the daemon on {self.path}: {error}") from None
-            # The daemon hung up first; it may have said why: that is read next.
+            # The daemon hung up first. The caller's next read picks up any reason that it sent.
         return self._last_id
 
     def _receive(self) -> Reply | EventLine:

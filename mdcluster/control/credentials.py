@@ -1,6 +1,6 @@
-"""Who is at the other end of the control socket, according to the kernel."""
+"""The identity of a control socket client, as reported by the kernel."""
 
-import _socket as socket  # as in client.py
+import _socket as socket  # This loads faster than the `socket` module.
 import os
 import pwd
 import re
@@ -13,7 +13,8 @@ _NAME_CHARS_MAX: Final = 32
 
 
 class Credentials(NamedTuple):
-    """``login_uid``: the user who logged in, which sudo and su keep; ``uid`` if there is none."""
+    """A process's user IDs. `login_uid` is the user who logged in, which sudo and su preserve, or
+    equals `uid` if the process has no login session."""
 
     uid: int
     login_uid: int
@@ -29,7 +30,7 @@ def own_credentials() -> Credentials:
 
 
 def user_name(uid: int) -> str:
-    """Safe inside a proposal id. May block on a directory service."""
+    """Return a user name that is safe in a proposal ID. This may block on a directory service."""
     try:
         return safe_name(pwd.getpwuid(uid).pw_name)
     except KeyError:

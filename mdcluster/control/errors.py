@@ -1,30 +1,30 @@
-"""What can go wrong between a client and the local daemon."""
+"""Errors of the control socket's client and server."""
 
 from mdcluster.core.reasons import Code
 from mdcluster.errors import MdclusterError
 
 
 class ControlError(MdclusterError):
-    """The local daemon could not be asked, or did not answer as the protocol says."""
+    """Base class for failures of communication with the local daemon."""
 
 
 class ProtocolError(ControlError):
-    """A line is not what the protocol allows; the text says what was expected where."""
+    """A line violates the control protocol. The text names the field and the expected value."""
 
     default_code = Code.BAD_REQUEST
 
 
 class NoDaemonError(ControlError):
-    """Nobody listens on the control socket, or this user may not connect to it."""
+    """No daemon listens on the control socket, or this user may not connect to it."""
 
 
 class LostError(ControlError):
-    """The connection ended, or fell silent, before the final reply."""
+    """The connection was closed or timed out before the final reply."""
 
 
 class SilentError(LostError):
-    """The daemon holds the connection and says nothing: it is frozen or overloaded."""
+    """The connection is open, but the daemon sends nothing because it is frozen or overloaded."""
 
 
 class SocketInUseError(ControlError):
-    """Another daemon owns the control socket, or its path holds something else."""
+    """Another daemon owns the control socket, or the socket cannot be created at its path."""

@@ -1,21 +1,21 @@
-"""Data of the answer to ``history``: what this node has seen happen, oldest first."""
+"""Reply data of the `history` verb: the events that this node has recorded, oldest first."""
 
 from typing import NamedTuple
 
 PAGE_MAX = 100
-"""Entries of one answer, which fits a line however its texts are escaped."""
+"""The most entries in one reply. This many fit in a line even if every character is escaped."""
 TEXT_MAX = 1024
-"""Characters of a text; a longer one is cut."""
+"""The maximum length of an entry's `text`, in characters. Longer texts are truncated."""
 NAME_MAX = 64
-"""Of any other field."""
+"""The maximum length of an entry's other string fields."""
 
 
 class HistoryEntry(NamedTuple):
-    """One thing that happened. number: from 1, without gaps unless some could not be kept.
+    """One recorded event. `number` counts from 1, with gaps only where entries could not be saved.
 
-    event: a kind of :mod:`mdcluster.control.kinds`. time: UTC. on: the node that saw it. term: in
-    which. array, node: what it is about, by name ('' for neither); array_uuid if it was known.
-    by: who asked for it: ``USER@HOST``, or the name of a node whose daemon did; '' if not known.
+    `event` is a key of `KINDS`, and `time` is in UTC. `on` is the node that saw the event. `array`
+    and `node` name its subject. `by` is the requester: USER@HOST, or a node's name if a daemon made
+    the request. A string is empty if it is unknown or does not apply.
     """
 
     number: int
@@ -31,10 +31,9 @@ class HistoryEntry(NamedTuple):
 
 
 class HistoryData(NamedTuple):
-    """The entries after the number asked for, at most PAGE_MAX.
+    """Up to `PAGE_MAX` entries that follow the requested number.
 
-    first, last: numbers of the oldest and the newest that are kept (0: none); what is below
-    first was dropped.
+    `first` and `last` number the oldest and newest entry that the daemon keeps, or are 0 if none.
     """
 
     entries: tuple[HistoryEntry, ...]

@@ -1,7 +1,4 @@
-"""The kinds of events that the daemon tells (`events`), each with what it means.
-
-docs/reference/CONTROL.md shows how they are told.
-"""
+"""The kinds of events that the daemon publishes, with their meanings and display titles."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -77,9 +74,9 @@ TITLES: Final[dict[str, str]] = {
     "writer_lost": "lost contact with the writer",
     "writer_stood_down": "writer role given up by",
 }
-"""For people, before the array or node. The other kinds read well without their underscores."""
+"""Display text that precedes the array or node name. Other kinds are shown by their own name."""
 _BARE: Final = ("why", "how", "change", "device", "result", "action", "provider", "sync")
-"""Facts whose values explain themselves."""
+"""Event fields whose values are displayed without a label."""
 
 
 def title(kind: str) -> str:
@@ -87,7 +84,7 @@ def title(kind: str) -> str:
 
 
 def details(facts: Mapping[str, object]) -> str:
-    """An event's own facts, for people."""
+    """Format an event's kind-specific fields for display."""
     if "what" in facts:
         return str(facts["what"])
     done, end = facts.get("complete_sectors"), facts.get("end_sectors")

@@ -1,4 +1,4 @@
-"""The arrays of the cluster in the format of /proc/mdstat, which monitoring reads with regexes.
+"""Rendering of cluster arrays in the exact format of /proc/mdstat, which monitoring tools parse.
 
 Source: linux drivers/md/md.c (md_seq_show, status_resync), raid1.c and raid10.c (status),
 md-bitmap.c (md_bitmap_status).
@@ -41,21 +41,21 @@ _OURS: Final = "super external:mdcluster "
 
 
 def mdstat(arrays: Sequence[MdstatArray], kernel: str = "") -> str:
-    """The whole file, ending in a newline.
+    """Return the whole mdstat text, ending in a newline.
 
-    kernel: what the file of this host's kernel says. Its arrays that are not the cluster's come
-    first, as they are; those it runs for the cluster are left out: the cluster knows them better.
+    `kernel` is the text of this host's own /proc/mdstat. Its non-cluster arrays come first,
+    unchanged. Its cluster arrays are replaced by the cluster's view of them.
     """
     return MdstatText().render(arrays, kernel)
 
 
 class MdstatText:
-    """Renders the file repeatedly, reusing the text of each array that is the same object."""
+    """Renders mdstat repeatedly, and reuses the text of each array object that it saw last time."""
 
     def __init__(self) -> None:
         self._kernel = self._whole = ""
         self._arrays: tuple[MdstatArray, ...] | None = None
-        self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # by id: array, device, text
+        self._texts: dict[int, tuple[MdstatArray, str, str]] = {}  # id() -> (array, device, text)
 
     def render(self, arrays: Sequence[MdstatArray], kernel: str) -> str:
         if (tuple(arrays), kernel) != (self._arrays, self._kernel):
@@ -80,9 +80,9 @@ def _rendered(array: MdstatArray, seconds: dict[str, str]) -> tuple[MdstatArray,
 
 
 def _device(array: MdstatArray, seconds: dict[str, str]) -> str:
-    """Array 0 runs as `md_0` on a host that has, or had, an `md0` of its own.
+    """Return the array's kernel name. Array 0 is `md_0` on a host that has or had its own `md0`.
 
-    seconds: the second line of each of the kernel's arrays.
+    `seconds` maps each device in the kernel's file to the second line of its entry.
     """
     fallback = kernel_names(array.name)[-1]
     if not array.name or array.device == fallback:
@@ -92,7 +92,7 @@ def _device(array: MdstatArray, seconds: dict[str, str]) -> str:
 
 
 def _shown_through(kernel: str, ours: Container[str]) -> tuple[list[str], list[str], str]:
-    """Personalities, lines of the arrays that are not the cluster's, the line of unused devices."""
+    """Parse the kernel's text into personalities, non-cluster array lines and the "unused" line."""
     names: list[str] = []
     unused = f"{_TAIL} <none>"
     arrays: list[list[str]] = []
@@ -123,7 +123,7 @@ def _array(array: MdstatArray) -> Iterator[str]:
     members = "".join(f" {_member(member)}" for member in array.members)
     yield f"{array.device} : {'' if running else 'in'}active{level}{members}"
     blocks = f"      {array.array_sectors // 2} blocks super 1.2"
-    # Fixed words only: parsers look for "resync", "recovery" and "check" in these lines.
+    # Print only fixed cause codes, since parsers search here for "resync", "recovery" and "check".
     causes = ", ".join(cause for cause in array.causes if cause != "degraded" or not running)
     health = [f"      {array.health}: {causes} (see mdcadm --why)"] if causes else []
     if not running:
@@ -165,7 +165,7 @@ def _roles(array: MdstatArray) -> str:
 
 
 def sync_line(sync: SyncInfo) -> str:
-    """``[==>...]  resync = 12.6% (a/b) finish=0.1min speed=132096K/sec``, or why not."""
+    """Format md's progress bar line, or a line such as `resync=PENDING` if the sync is idle."""
     if sync.state is not SyncState.RUNNING:
         return f"\t{_WORDS[sync.kind]}={sync.state.upper()}"
     milli = min(sync.position_sectors * 1000 // max(sync.end_sectors, 1), 1000)
@@ -181,6 +181,6 @@ def sync_line(sync: SyncInfo) -> str:
 
 
 def _bitmap(bitmap: BitmapInfo) -> str:
-    """How many pages md has in memory is of one host, and of no use here."""
+    """Format md's bitmap line. The count of pages in memory is per host, so it is shown as 0."""
     pages = -(-bitmap.chunks // _BITS_PER_PAGE)
     return f"bitmap: 0/{pages} pages [0KB], {bitmap.chunk_sectors // 2}KB chunk"

@@ -1,10 +1,10 @@
-"""Data of the answer to `member_io`: counters that only rise while a node uses a member."""
+"""Reply data of the `member_io` verb. The counters never decrease while a node uses a member."""
 
 from typing import NamedTuple
 
 
 class MemberCounters(NamedTuple):
-    """array, member: UUIDs. time_ms: of all requests together."""
+    """One member's I/O counters. `array` and `member` are UUIDs. `time_ms` sums all requests."""
 
     array: str
     member: str
@@ -19,6 +19,6 @@ class NodeCounters(NamedTuple):
 
 
 class MemberIoData(NamedTuple):
-    """Of the nodes that answered in time."""
+    """The counters of the nodes that answered in time."""
 
     nodes: tuple[NodeCounters, ...] = ()

@@ -1,21 +1,22 @@
-"""What a dry run answers: what would happen on which node, in words, in order."""
+"""Reply data of a dry run, which describes in order the steps that each node would take."""
 
 from typing import NamedTuple
 
 
 class NodePlan(NamedTuple):
-    """What one node does, step by step."""
+    """The steps that one node would take, in order."""
 
     node: str
     steps: tuple[str, ...]
 
 
 class ChangePlan(NamedTuple):
-    """One change of those that a request means.
+    """The plan for one of the changes in a request.
 
-    first: what has to be done before it is committed, and may end it. entry: what differs in the
-    entry afterwards; nothing differs if it is empty. commit: who stores it. nodes: what is done
-    then. release: when it is done. afterwards: what follows by itself.
+    `first` lists the preparations before the commit, which may still fail. `entry` lists the state
+    differences, and is empty if nothing would change. `commit` names the quorum that stores the
+    change. `nodes` lists each node's steps after the commit. `release` says when blocked writes
+    resume. `afterwards` lists automatic consequences, such as a recovery.
     """
 
     change: str
@@ -28,9 +29,9 @@ class ChangePlan(NamedTuple):
 
 
 class PlanData(NamedTuple):
-    """waits: what would have to be over before the first change is begun.
+    """The result of a dry run. `waits` lists operations that must end before the first change.
 
-    sync: the copying that follows, such as "recover 251 MiB". risks: what could be lost.
+    `sync` describes the copying that follows ("recover 251 MiB"). `risks` lists possible losses.
     """
 
     writer: str

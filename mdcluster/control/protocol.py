@@ -1,11 +1,10 @@
-"""The lines on the control socket: requests, replies, events, and their limits.
+"""The control socket's protocol: requests, replies, events and their limits.
 
-Line-delimited JSON (UTF-8) over a unix stream socket. A client sends ``{"id", "verb", "args"}``,
-perhaps with ``"dry_run": true``; the daemon answers with any number of ``waiting`` replies and one
-final ``done`` or ``refused``, each ``{"id", "state", "text", "data"}``. After ``events`` it also
-sends ``{"event": kind, ...}`` lines. The verbs and their arguments are in
-:mod:`mdcluster.control.verbs`; CONTROL.md tells it in prose. Pure, and of the standard
-library alone: the client starts with it.
+Each message is one line of UTF-8 JSON. A client sends a `Request`. The daemon answers with any
+number of `waiting` replies and then one final `done` or `refused` reply. After the verb `events`
+it also sends event lines. `docs/reference/CONTROL.md` specifies the protocol.
+
+This module does no I/O and imports no third-party library, so that the client starts fast.
 """
 
 import json
@@ -24,27 +23,27 @@ SOCKET_ENV = "MDCLUSTER_SOCKET"
 LINE_MAX_BYTES = 1024 * 1024
 CLIENTS_MAX = 64
 IN_FLIGHT_MAX = 16
-"""Requests of one client that have no final reply yet."""
+"""The most requests that one client may have without a final reply."""
 ID_MAX = (1 << 53) - 1
-"""Largest request id: what every JSON reader keeps exactly."""
+"""The largest request ID, which is the largest integer that every JSON parser keeps exact."""
 KEEPALIVE_S = 5.0
-"""The daemon repeats the last ``waiting`` reply of a request this often."""
+"""The interval at which the daemon repeats the last `waiting` reply of a request."""
 SILENCE_MAX_S = 20.0
 """A client gives up on a daemon that has not sent a line for this long."""
 NO_ID = 0
-"""The id of a reply to a line that had none that could be read."""
+"""The ID in the reply to a line that has no readable request ID."""
 
 
 class State(StrEnum):
     DONE = "done"
     REFUSED = "refused"
-    WAITING = "waiting"  # not final: the text says what it waits for
+    WAITING = "waiting"  # More replies follow. The text gives the reason for the wait.
 
 
 class Request(NamedTuple):
-    """``id`` is chosen by the client, 1 to 2^53 - 1, unique among its requests in flight.
+    """A request. The client chooses an `id` from 1 to `ID_MAX`, unique among its open requests.
 
-    dry_run: a change is not made; the answer tells what it would do.
+    With `dry_run`, the daemon describes the change instead of making it.
     """
 
     id: int
@@ -54,7 +53,7 @@ class Request(NamedTuple):
 
 
 class Reply(NamedTuple):
-    """``data`` is what the verb gives (JSON values); ``text`` is for people, one line."""
+    """A reply. `data` is the verb's result as JSON values, and `text` is one line for people."""
 
     id: int
     state: State
@@ -67,27 +66,27 @@ class Reply(NamedTuple):
 
     @property
     def code(self) -> str:
-        """The reason code of a refusal, else ''."""
+        """The reason code of a refusal, or '' for any other reply."""
         if self.state is not State.REFUSED:
             return ""
         return (self.text if isinstance(self.text, Reason) else legacy.received("", self.text)).code
 
 
 class EventLine(NamedTuple):
-    """Something that happened: its kind, and what belongs to it (JSON values)."""
+    """A published event: its kind, and its fields as JSON values."""
 
     event: str
     fields: dict[str, Any]
 
 
 def encode(message: Request | Reply | EventLine) -> bytes:
-    """One line with its newline; :class:`ProtocolError` if it would be longer than allowed."""
+    """Encode a message as one line, with its newline. Raise ProtocolError if it is too long."""
     if isinstance(message, EventLine):
         raw: dict[str, Any] = {**plain(message.fields), "event": message.event}
     else:
         raw = plain(message)
         if isinstance(message, Request) and not message.dry_run:
-            del raw["dry_run"]  # an older daemon refuses the field, as it should if it is meant
+            del raw["dry_run"]  # Older daemons refuse this field, so send it only for a dry run.
         if isinstance(message, Reply) and message.code:
             raw["code"] = message.code
             if cures := cures_of(message.text):
@@ -105,7 +104,7 @@ def encode(message: Request | Reply | EventLine) -> bytes:
 
 
 def decode_request(line: bytes) -> Request:
-    """The request in a line; :class:`ProtocolError` says what is wrong with it."""
+    """Parse a request line. Raise ProtocolError if it is malformed."""
     raw = _object(line)
     number = request_id(raw)
     if number == NO_ID:
@@ -126,7 +125,7 @@ def decode_request(line: bytes) -> Request:
 
 
 def decode_answer(line: bytes) -> Reply | EventLine:
-    """What the daemon sent; :class:`ProtocolError` if it is neither a reply nor an event."""
+    """Parse a line from the daemon. Raise ProtocolError if it is neither a reply nor an event."""
     raw = _object(line)
     kind = raw.get("event")
     if kind is not None:
@@ -155,13 +154,13 @@ def _cures(raw: object) -> tuple[Cure, ...]:
 
 
 def request_id(raw: object) -> int:
-    """The id in a parsed line, or ``NO_ID`` if there is none that could be answered to."""
+    """Return the request ID in a parsed line, or `NO_ID` if it is missing or invalid."""
     number = raw.get("id") if isinstance(raw, dict) else None
     return number if type(number) is int and 1 <= number <= ID_MAX else NO_ID
 
 
 def id_of_line(line: bytes) -> int:
-    """The id of a line that may be bad otherwise, so that its error reaches who asked."""
+    """Return the ID of a possibly malformed line, so that the refusal can name the request."""
     try:
         return request_id(_object(line))
     except ProtocolError:
@@ -175,7 +174,7 @@ def _object(line: bytes) -> dict[str, Any]:
         raw = json.loads(line.decode(), parse_constant=_no_constant)
     except RecursionError:
         raise ProtocolError("not a line of JSON: nested too deeply") from None
-    except ValueError as bad:  # also what is not UTF-8
+    except ValueError as bad:  # ValueError also covers invalid UTF-8.
         raise ProtocolError(f"not a line of JSON: {bad}") from None
     if not isinstance(raw, dict):
         raise ProtocolError("expected a JSON object on one line")

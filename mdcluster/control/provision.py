@@ -1,7 +1,7 @@
 """Data that `mdcadm --setup` exchanges with `mdclusterd --provision` on each host.
 
-The host prints GREETING and its version, then answers one JSON line per request:
-{"op": Op, "args": {...}} gets {"result": ...} or {"error": text}. Both ends have the same version.
+The host prints `GREETING` and its version, which must equal the client's. It then answers each
+JSON line {"op": Op, "args": {...}} with the line {"result": ...} or {"error": text}.
 """
 
 from enum import StrEnum
@@ -17,7 +17,7 @@ class SetupError(MdclusterError):
 
 
 class Op(StrEnum):
-    """The methods of `mdcluster.daemon.provision.host.LocalHost`."""
+    """The operations that a client can request. Each value names a method of `LocalHost`."""
 
     SURVEY = "survey"
     READ = "read"
@@ -44,22 +44,22 @@ class File(StrEnum):
 
 class Survey(NamedTuple):
     hostname: str
-    addresses: tuple[str, ...] = ()  # without loopback and link-local ones
-    node: str = ""  # its name in its own clusterips
+    addresses: tuple[str, ...] = ()  # excludes loopback and link-local addresses
+    node: str = ""  # the host's node name in its own clusterips; '' if it is not listed
     key: str = ""
-    has_state: bool = False  # a daemon has run here
+    has_state: bool = False  # True if a daemon has ever run on the host
     running: bool = False
     virtual: bool = False
-    watchdog_users: tuple[tuple[str, str], ...] = ()  # devices, and the programs that have them
+    watchdog_users: tuple[tuple[str, str], ...] = ()  # (device, program that has it open) pairs
 
 
 class Disk(NamedTuple):
-    path: str  # the most stable name that it has
-    serial: str  # its WWID or serial number; empty for a partition or volume
+    path: str  # the disk's most stable device name
+    serial: str  # the WWID or serial number; empty for a partition or logical volume
     size_bytes: int
-    contents: str = ""  # empty if it is blank
+    contents: str = ""  # a description of the data found; empty for a blank disk
     reservable: bool = False
-    witness: str = ""  # its ID, if it is a quorum disk
+    witness: str = ""  # the witness ID if this is a quorum disk, otherwise empty
     witness_used: bool = False
 
 

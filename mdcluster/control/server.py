@@ -1,8 +1,7 @@
-"""The daemon's end of the control socket: requests to a handler, events to who asked for them.
+"""The server of the control socket, which dispatches requests and publishes events.
 
-Rules of this file: no client delays another or the daemon. What is to be sent waits in a queue
-of bounded size; a client that does not read is dropped. Everything a client may take is bounded:
-clients, requests in flight, bytes of a line.
+No client may delay another client or the daemon. Output waits in a bounded queue, and a client
+that does not read it is dropped. Clients, open requests and line length are all limited.
 """
 
 import asyncio
@@ -39,7 +38,7 @@ from mdcluster.errors import MdclusterError
 QUEUE_MAX_BYTES = 4 * LINE_MAX_BYTES
 QUEUE_MAX_LINES = 1024
 SUN_PATH_MAX_BYTES = 107
-"""Longest path of a unix socket (unix(7), sun_path less its NUL)."""
+"""The longest path of a Unix socket: the size of `sun_path` minus its NUL (unix(7))."""
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +46,7 @@ Handler = Callable[[Request, "ReplySink"], Awaitable[None]]
 
 
 class ReplySink:
-    """Where a handler answers one request: ``waiting`` any number of times, then one final."""
+    """Sends the replies to one request: any number of `waiting`, then one `done` or `refused`."""
 
     def __init__(
         self, number: int, send: Callable[[Reply], None], caller: access.Caller | None = None
@@ -59,21 +58,21 @@ class ReplySink:
         self.finished = False
 
     def waiting(self, text: str, data: Any = None) -> None:
-        """Not done yet: what it waits for. Repeated for the client every few seconds."""
+        """Tell the client why the request is still waiting. `remind` repeats this reply."""
         assert not self.finished, "a final reply was given"
         self._last_wait = Reply(self._number, State.WAITING, text, data)
         self._send(self._last_wait)
 
     def done(self, text: str = "", data: Any = None) -> None:
-        """It is done; ``data`` is a dataclass of verbs.py, JSON values, or None."""
+        """Send the final success reply. `data` is a reply record, JSON values or None."""
         self._finish(Reply(self._number, State.DONE, text, data))
 
     def refused(self, text: str) -> None:
-        """It is not done and nothing was changed; the text says why and what to do."""
+        """Send the final refusal. `text` gives the reason and the recommended action."""
         self._finish(Reply(self._number, State.REFUSED, text))
 
     def remind(self) -> None:
-        """Say again what it waits for, so that the client knows that the daemon lives."""
+        """Repeat the last `waiting` reply as a keep-alive."""
         if not self.finished:
             self._send(self._last_wait or Reply(self._number, State.WAITING))
 
@@ -84,13 +83,11 @@ class ReplySink:
 
 
 class ControlServer:
-    """Serves one socket. Start with ``await start()``, end with ``await close()``.
+    """Serves one control socket between `start` and `close`.
 
-    ``handler`` is called in a task of its own for every well-formed request of a known verb but
-    ``events``; arguments are checked with :func:`~mdcluster.control.verbs.parse_args` before. It
-    is cancelled when its client goes: what it proposed goes on, a retry asks for it again.
-
-    ``read_gid``: this group may connect too, for the read-only verbs.
+    `handler` runs in its own task for each request that passes `parse_args`, except for `events`.
+    The task is cancelled if the client disconnects, but a change that it has proposed continues.
+    Members of the group `read_gid` may also connect, and may use the read-only verbs.
     """
 
     def __init__(
@@ -117,7 +114,7 @@ class ControlServer:
         return len(self._clients)
 
     async def start(self) -> None:
-        """Listen; :class:`SocketInUseError` if another daemon does, or the path is not ours."""
+        """Start listening. Raise SocketInUseError if the path is taken or unusable."""
         if len(os.fsencode(self.path)) > SUN_PATH_MAX_BYTES:
             raise SocketInUseError(
                 f"{self.path}: a socket path can have at most {SUN_PATH_MAX_BYTES} bytes; set a "
@@ -131,7 +128,7 @@ class ControlServer:
             raise
 
     async def _listen(self) -> None:
-        """Bind, close to others, and only then listen: nobody can connect in between."""
+        """Bind, restrict the permissions, and only then listen, so nobody connects too early."""
         with contextlib.suppress(FileNotFoundError):
             self.path.unlink()
         self._server = await asyncio.start_unix_server(
@@ -148,7 +145,7 @@ class ControlServer:
         await self._server.start_serving()
 
     async def close(self) -> None:
-        """Stop listening, drop every client, take the socket away."""
+        """Stop listening, drop every client, and remove the socket file."""
         if self._server is None:
             return
         self._server.close()
@@ -164,11 +161,11 @@ class ControlServer:
         os.close(self._lock_fd)
 
     def wanted(self, kind: str) -> bool:
-        """Whether any client subscribed to such events."""
+        """Return whether any client has subscribed to this kind of event."""
         return any(client.wants(kind) for client in self._clients)
 
     def publish(self, kind: str, **fields: Any) -> None:
-        """Send an event to all who subscribed to it; never waits, drops who does not keep up."""
+        """Send an event to its subscribers without blocking. Drop any client that falls behind."""
         listeners = [client for client in self._clients if client.wants(kind)]
         if not listeners:
             return
@@ -203,7 +200,7 @@ class ControlServer:
 
 
 class _Client:
-    """One connection: a reading loop, a task for each request, a task that sends."""
+    """One client connection, with a read loop, a sender task and one task per request."""
 
     def __init__(
         self,
@@ -213,7 +210,7 @@ class _Client:
         keepalive_s: float,
         reader_turn: asyncio.Lock | None,
     ) -> None:
-        """reader_turn: given to read-only clients, which share it."""
+        """`reader_turn` is the lock that throttles all read-only clients, or None for others."""
         self.read_only = reader_turn is not None
         self.caller: access.Caller | None = None
         self._reader_turn = reader_turn
@@ -232,7 +229,7 @@ class _Client:
         return self._kinds is not None and (not self._kinds or kind in self._kinds)
 
     def send(self, reply: Reply) -> None:
-        """Queue a reply; one that is too long for a line is replaced by a refusal that says so."""
+        """Queue a reply. If it cannot be encoded, for example for its length, queue a refusal."""
         try:
             line = encode(reply)
         except ProtocolError as bad:
@@ -250,7 +247,7 @@ class _Client:
         self._lines.put_nowait(line)
 
     def drop(self, why: str) -> None:
-        """End the connection now; what was queued is lost."""
+        """Abort the connection and discard any queued output."""
         if not self._dropped:
             log.info("control client dropped: %s", why)
         self._dropped = True
@@ -258,15 +255,13 @@ class _Client:
         self._reader.feed_eof()
 
     async def hang_up(self) -> None:
-        """Send what is queued, in bounded time, then close.
-
-        A transport that still has something to send stays until somebody reads it.
-        """
+        """Flush the queued output and close. Abort on a timeout, because a transport with unsent
+        data would stay open until the client reads it."""
         transport = self._writer.transport
-        transport.set_write_buffer_limits(0)  # drained is empty
+        transport.set_write_buffer_limits(0)  # Make `drain` wait until the buffer is empty.
         try:
             async with asyncio.timeout(self._keepalive_s):
-                # One that is dropped takes nothing, and would log each line.
+                # A closing transport discards writes, and would log a warning for each line.
                 while not (self._lines.empty() or transport.is_closing()):
                     self._writer.write(self._lines.get_nowait())
                 await self._writer.drain()
@@ -275,7 +270,7 @@ class _Client:
         self._writer.close()
 
     async def serve(self) -> None:
-        """Until the client goes, sends what cannot be understood, or is dropped."""
+        """Serve requests until the client disconnects, sends an overlong line, or is dropped."""
         sender = asyncio.create_task(self._send_all())
         try:
             while (line := await self._next_line()) is not None:
@@ -333,7 +328,7 @@ class _Client:
         self.send(Reply(request.id, State.REFUSED, Reason(Code.BAD_REQUEST, text)))
 
     async def _answer(self, request: Request) -> None:
-        """One request from its handler to its final reply, whatever the handler does."""
+        """Run the handler for one request, and send a final reply even if the handler fails."""
         sink = ReplySink(request.id, self.send, self.caller)
         reminder = asyncio.create_task(self._remind(sink))
         try:
@@ -370,7 +365,7 @@ class _Client:
             sink.remind()
 
     async def _send_all(self) -> None:
-        """Write line by line; what does not go out stays in the queue, whose size is bounded."""
+        """Send one line at a time, so that a slow client's backlog stays in the bounded queue."""
         with contextlib.suppress(OSError):
             while True:
                 line = await self._lines.get()
@@ -380,9 +375,9 @@ class _Client:
 
 
 def _lock(path: Path) -> int:
-    """Own the path for as long as the returned file descriptor is open.
+    """Lock the socket path for as long as the returned file descriptor is open.
 
-    With the lock in hand a socket found at the path is a dead daemon's, whatever it looks like.
+    Once the lock is held, any socket at the path must belong to a dead daemon.
     """
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)

@@ -1,8 +1,8 @@
-"""Named tuples to plain JSON values and back, every field checked.
+"""Conversion between named tuples and JSON values, with validation of every field.
 
-Only what the control protocol needs: ``bool``, ``int`` (64 bits), ``float``, ``str``, string
-enums, nested named tuples, ``tuple[X, ...]`` and ``X | None``. A field may be left out where it
-has a default. Frozen dataclasses can be sent too.
+The supported types are `bool`, `int` (64 bits), `float`, `str`, string enums, nested named tuples,
+`tuple[X, ...]` and `X | None`. A field with a default may be omitted. Dataclasses can be encoded
+but not decoded.
 """
 
 import types
@@ -16,7 +16,7 @@ from mdcluster.control.errors import ProtocolError
 STR_MAX = 8192
 ITEMS_MAX = 4096
 INT_MAX = (1 << 64) - 1
-"""Positions on disk are unsigned 64 bits."""
+"""The largest accepted integer. Disk positions need all 64 unsigned bits."""
 
 T = TypeVar("T")
 _field_types: Callable[[type], dict[str, Any]] = cache(get_type_hints)
@@ -25,7 +25,7 @@ _WORDS = {bool: "true or false", int: "an integer", float: "a number", str: "a s
 
 
 def plain(value: Any) -> Any:
-    """What ``json.dumps`` takes for a record, however deep; anything else as it is."""
+    """Recursively convert named tuples and dataclasses to values that `json.dumps` accepts."""
     names = getattr(value, "_fields", getattr(value, "__dataclass_fields__", None))
     if names is not None:
         return {name: plain(getattr(value, name)) for name in names}
@@ -37,10 +37,10 @@ def plain(value: Any) -> Any:
 
 
 def build(cls: type[T], raw: object, where: str, *, strict: bool = True) -> T:
-    """The ``cls`` that ``raw`` describes; :class:`ProtocolError` names the field that does not fit.
+    """Build a `cls` from parsed JSON, or raise a ProtocolError that names the invalid field.
 
-    strict: refuse unknown keys (requests, so that nothing asked for is silently ignored); without
-    it they are skipped (answers, so that an older client understands a newer daemon).
+    `strict` refuses unknown keys, so that no part of a request is silently ignored. Replies are
+    parsed without it, so that an older client understands a newer daemon.
     """
     if not isinstance(raw, dict):
         raise ProtocolError(f"{where}: expected an object, got {_found(raw)}")
@@ -93,7 +93,7 @@ def _scalar(kind: type, raw: object, where: str) -> object:
 
 
 def _found(raw: object) -> str:
-    """What stands there instead, short enough for a message."""
+    """Describe an unexpected value briefly, for an error message."""
     if isinstance(raw, dict):
         return "an object"
     if isinstance(raw, list):

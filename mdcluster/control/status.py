@@ -1,4 +1,4 @@
-"""Data of the answers about the cluster: ``status`` (ClusterStatus) and ``why`` (WhyData)."""
+"""Reply data of the verbs `status` (`ClusterStatus`) and `why` (`WhyData`)."""
 
 from enum import StrEnum
 from typing import NamedTuple
@@ -7,10 +7,10 @@ from mdcluster.control.arrays import Health, Waiting
 
 
 class LinkInfo(NamedTuple):
-    """One connection to a node; ``rtt_us`` of the last ping, if measured.
+    """One link to a node. `rtt_us` is the round-trip time of the last ping, if it was measured.
 
-    refusal: why it is not made, if one of the two does not let the other in.
-    key: the node's public key, if the link is up and encrypted.
+    `refusal` is the reason if either end rejects the other. `key` is the node's public key if the
+    link is up and encrypted.
     """
 
     local: str
@@ -22,7 +22,7 @@ class LinkInfo(NamedTuple):
 
 
 class RefusalCount(NamedTuple):
-    """What the mesh refused for one reason since the daemon started, and the latest case."""
+    """The mesh's refusals for one reason since the daemon started, and the latest example."""
 
     reason: str
     total: int
@@ -30,8 +30,6 @@ class RefusalCount(NamedTuple):
 
 
 class NodeRole(StrEnum):
-    """What a node is now."""
-
     WRITER = "writer"
     VOTER = "voter"
     SPECTATOR = "spectator"
@@ -39,9 +37,9 @@ class NodeRole(StrEnum):
 
 
 class NodeInfo(NamedTuple):
-    """``since_s``: since when it is connected to this node, in seconds since the epoch; 0: not.
+    """One node. `since_s` is when it connected, in seconds since the epoch, or 0 if disconnected.
 
-    fenced: it is absent, and can write to no array.
+    `fenced` is True if the node is absent and cannot write to any array.
     """
 
     name: str
@@ -52,14 +50,14 @@ class NodeInfo(NamedTuple):
     boot_id: str = ""
     since_s: int = 0
     links: tuple[LinkInfo, ...] = ()
-    version: str = ""  # of its daemon; '' if unknown
-    feature_level: int = 0  # the highest that it supports; 0 if unknown
+    version: str = ""  # the version of the node's daemon; '' if unknown
+    feature_level: int = 0  # the highest level that the node supports; 0 if unknown
     site: str = ""
     fenced: bool = False
 
 
 class Quorum(NamedTuple):
-    """How many votes there are, are needed, are alive; the witness's among them."""
+    """The total, required and available number of votes, including the witness's votes."""
 
     voters: int
     needed: int
@@ -67,9 +65,9 @@ class Quorum(NamedTuple):
 
 
 class WitnessInfo(NamedTuple):
-    """``uuid`` and ``kind`` are '' until a configured witness has been committed.
+    """The witness's status. `uuid` and `kind` are '' until the witness has been committed.
 
-    usable: this node sees the writer's heartbeats on it. warning: '' while all is well.
+    `usable` is True if this node sees the writer's heartbeats on the witness.
     """
 
     uuid: str
@@ -80,7 +78,7 @@ class WitnessInfo(NamedTuple):
 
 
 class ClusterStatus(NamedTuple):
-    """The cluster as this node sees it; ``writer`` is '' while there is none known."""
+    """The cluster as this node sees it. `writer` is '' while no writer is known."""
 
     name: str
     uuid: str
@@ -94,23 +92,23 @@ class ClusterStatus(NamedTuple):
     nodes: tuple[NodeInfo, ...]
     waiting: tuple[Waiting, ...] = ()
     version: str = ""
-    feature_level: int = 2  # a daemon of level 2 does not send it
+    feature_level: int = 2  # The default is 2 because daemons of that level omit the field.
     to_upgrade: tuple[str, ...] = ()  # the nodes that keep the feature level from rising
     keys: bool = False  # whether new connections need a key
     refused: tuple[RefusalCount, ...] = ()
     warnings: tuple[str, ...] = ()
     witness: WitnessInfo | None = None
-    continues_without: str = ""  # the peer of --continue-without
+    continues_without: str = ""  # the node named in `--continue-without`, while that is in force
     io_lease_ms_left: int | None = None  # None on a spectator, which never writes
-    health: Health | None = None  # these two as in ArrayDetail
+    health: Health | None = None  # None if the daemon is too old to report health
     problems: tuple[Waiting, ...] = ()
 
 
 class WhyData(NamedTuple):
-    """All that waits, as seen by `node`; `writer`: who knows the rest, '' while there is none."""
+    """The blocked operations that `node` knows of. `writer` is '' while there is no writer."""
 
     waiting: tuple[Waiting, ...]
     node: str = ""
     writer: str = ""
     answered: tuple[str, ...] = ()  # the other nodes whose waits are included
-    problems: tuple[Waiting, ...] = ()  # of arrays, beside those that are in `waiting`
+    problems: tuple[Waiting, ...] = ()  # health problems of arrays that `waiting` does not list

@@ -1,13 +1,11 @@
-"""What can be asked of the daemon: each verb and its arguments.
+"""The verbs of the control socket and their arguments.
 
-One class for the arguments of each verb (:data:`ARGS`); the data of the answers are in
-:mod:`mdcluster.control.arrays` and :mod:`mdcluster.control.status`. All are named tuples: making
-a dataclass takes seven times as long, and the client starts anew for each command.
+`ARGS` maps each verb to its argument class. The classes are named tuples because a dataclass takes
+seven times as long to define, and the client starts anew for each command.
 
-Sizes are in sectors of 512 bytes. Arrays are named as people do: name, UUID or ``/dev/md/NAME``;
-devices by path, device UUID, or mdadm's words ``failed``, ``faulty``, ``detached``, ``missing``,
-``set-A``, ``set-B``;
-nodes by name or UUID.
+Sizes are in 512-byte sectors. An array is given by name, UUID or `/dev/md/NAME`, and a node by name
+or UUID. A device is given by path, by UUID, or by one of mdadm's keywords: `failed`, `faulty`,
+`detached`, `missing`, `set-A` or `set-B`.
 """
 
 from enum import StrEnum
@@ -18,12 +16,10 @@ from mdcluster.control.protocol import Request
 from mdcluster.control.shape import build, plain
 
 MISSING = "missing"
-"""In place of a device of ``create``: this role has no member yet."""
+"""The placeholder in `CreateArgs.devices` that leaves a role vacant."""
 
 
 class Verb(StrEnum):
-    """What can be asked for."""
-
     STATUS = "status"
     ARRAYS = "arrays"
     DETAIL = "detail"
@@ -72,52 +68,49 @@ class Verb(StrEnum):
     SYNC_SPEED = "sync_speed"
 
 
-# --- arguments ---------------------------------------------------------------------------
-
-
 class NoArgs(NamedTuple):
-    """Nothing to say."""
+    """Arguments of a verb that takes none."""
 
 
 class ArrayArgs(NamedTuple):
-    """For detail and wait. newest: the detail is as the writer has it now, and refused if there is
-    none; else it is as this node knows it."""
+    """Arguments of `detail` and `wait`. With `newest`, `detail` returns the writer's current state
+    instead of this node's copy, and is refused if there is no writer."""
 
     array: str
     newest: bool = False
 
 
 class EventsArgs(NamedTuple):
-    """kinds: only these; empty for all."""
+    """Subscribes to the listed kinds of events, or to all kinds if `kinds` is empty."""
 
     kinds: tuple[str, ...] = ()
 
 
 class HistoryArgs(NamedTuple):
-    """Entries with a higher number than this; 0: from the oldest that is kept."""
+    """Requests the history entries numbered above `after`. 0 starts at the oldest entry."""
 
     after: int = 0
 
 
 class CheckupArgs(NamedTuple):
-    """That node's daemon examines its configuration, its members and its fence agent."""
+    """Asks the daemon on `node` to check its configuration, its members and its fence agent."""
 
     node: str
 
 
 class DiagnosticsArgs(NamedTuple):
-    """file: of that node's part of a support bundle."""
+    """Requests one file of a support bundle from the daemon on `node`."""
 
     node: str
     file: str
 
 
 class CreateArgs(NamedTuple):
-    """``None`` for what the daemon is to choose.
+    """Creates an array. The daemon chooses a value for each field that is None.
 
-    The first ``raid_disks`` of ``devices`` take the roles 0, 1, ... (``missing``: none yet), the
-    rest are spares. run: go on where a device looks as if it were in use by something else.
-    set_name: what its superblocks call it, if not ``name``.
+    The first `raid_disks` of `devices` take the roles 0, 1, ... and the rest become spares. `run`
+    accepts devices that appear to hold other data. `set_name` is the name for the superblocks, if
+    it differs from `name`.
     """
 
     proposal: str
@@ -137,14 +130,14 @@ class CreateArgs(NamedTuple):
     run: bool = False
     data_offset_sectors: int | None = None
     set_name: str = ""
-    exclusive: bool = False  # and active on the node that is asked
-    write_mostly: tuple[str, ...] = ()  # of `devices`
+    exclusive: bool = False  # An exclusive array is activated on the node that gets the request.
+    write_mostly: tuple[str, ...] = ()  # the entries of `devices` to mark write-mostly
 
 
 class AdoptArgs(NamedTuple):
-    """devices: all active members of a plain md array. name: instead of the one they carry.
+    """Converts a plain md array to a cluster array. `devices` must list all its active members.
 
-    force: take members over that a cluster left behind which is no more.
+    `name` overrides the name in the superblocks. `force` accepts members of a defunct cluster.
     """
 
     proposal: str
@@ -154,7 +147,7 @@ class AdoptArgs(NamedTuple):
 
 
 class ReleaseArgs(NamedTuple):
-    """The array becomes a plain md array and is forgotten. force: although it is degraded."""
+    """Converts a cluster array back to a plain md array. `force` accepts a degraded array."""
 
     proposal: str
     array: str
@@ -169,10 +162,10 @@ class Scope(StrEnum):
 
 
 class AssembleArgs(NamedTuple):
-    """devices: take these only (empty: as found). uuid: refuse if the array has another one.
+    """Starts an array from the listed `devices`, or from all members found if the list is empty.
 
-    run: start even if degraded. force: take members that are out of date. readonly: no application
-    may write to it, on any node.
+    If `uuid` is given, it must match the array's. `run` starts a degraded array, and `force`
+    accepts out-of-date members. `readonly` makes the array read-only on all nodes.
     """
 
     proposal: str
@@ -183,44 +176,45 @@ class AssembleArgs(NamedTuple):
     run: bool = False
     readonly: bool = False
     scope: Scope | None = None
-    run_after_wait: bool = False  # as `run`, once members have been missing for degraded_wait_ms
+    run_after_wait: bool = False  # Start degraded once members are missing for `degraded_wait_ms`.
 
 
 class StopArgs(NamedTuple):
-    """The array stops; or is forgotten, as no node finds a member of it any more."""
+    """Arguments of `stop`, and of `forget`, which drops an array whose members are all lost."""
 
     proposal: str
     array: str
     scope: Scope | None = None
-    force: bool = False  # to forget a snapshot: as in RejoinArgs
+    force: bool = False  # Forget a snapshot even if a disconnected node has it assembled.
 
 
 class ActivateArgs(NamedTuple):
-    """Start an exclusive array on this node. migrate: beside its owner. run: even if degraded."""
+    """Starts an exclusive array on this node. `migrate` lets it run on the current owner too, and
+    `run` accepts a degraded array."""
 
     proposal: str
     array: str
     migrate: bool = False
     run: bool = False
-    run_after_wait: bool = False  # as in AssembleArgs
+    run_after_wait: bool = False  # Start degraded once members are missing for `degraded_wait_ms`.
 
 
 class ExclusiveArgs(NamedTuple):
-    """For deactivate, exclusive and shared."""
+    """Arguments of the verbs `deactivate`, `exclusive` and `shared`."""
 
     proposal: str
     array: str
 
 
 class StillArgs(NamedTuple):
-    """For readonly, readwrite, pause and resume: true on every node when it is answered."""
+    """Arguments of the verbs `readonly`, `readwrite`, `pause` and `resume`."""
 
     proposal: str
     array: str
 
 
 class ActionWord(StrEnum):
-    """md's sync_action, as far as a person may set it."""
+    """The values of md's `sync_action` that an administrator may set."""
 
     CHECK = "check"
     REPAIR = "repair"
@@ -228,7 +222,7 @@ class ActionWord(StrEnum):
 
 
 class ActionArgs(NamedTuple):
-    """Begin to compare the members of an array, or end that (``idle``)."""
+    """Starts a check or repair of an array. The action `idle` cancels either."""
 
     proposal: str
     array: str
@@ -236,9 +230,9 @@ class ActionArgs(NamedTuple):
 
 
 class GrowArgs(NamedTuple):
-    """More or fewer raid devices (``devices`` are added first), or more of each member.
+    """Changes one of `raid_disks`, the size used on each member, or the bitmap.
 
-    size_max: as much as the smallest member has. One of raid_disks, size_sectors and size_max.
+    `devices` are added before `raid_disks` changes. `size_max` uses the smallest member's size.
     """
 
     proposal: str
@@ -248,12 +242,12 @@ class GrowArgs(NamedTuple):
     size_max: bool = False
     devices: tuple[str, ...] = ()
     force: bool = False
-    bitmap: str | None = None  # "internal" or "none", instead of any other change
-    bitmap_chunk_sectors: int | None = None  # without `bitmap`, it replaces the present bitmap
+    bitmap: str | None = None  # "internal" or "none"; cannot be combined with another change
+    bitmap_chunk_sectors: int | None = None  # Given without `bitmap`, this replaces the bitmap.
 
 
 class MemberArgs(NamedTuple):
-    """For fail, remove, add, readd, attach."""
+    """Arguments of the verbs `fail`, `remove`, `add`, `readd` and `attach`."""
 
     proposal: str
     array: str
@@ -262,7 +256,7 @@ class MemberArgs(NamedTuple):
 
 
 class ReplaceArgs(NamedTuple):
-    """by: the spare that takes the role of the device; any if it is left out."""
+    """Replaces the member `device` with the spare `by`, or with any spare if `by` is None."""
 
     proposal: str
     array: str
@@ -272,7 +266,7 @@ class ReplaceArgs(NamedTuple):
 
 
 class MemberStep(NamedTuple):
-    """verb: fail, remove, add, readd, attach or replace; device and by: as for that verb."""
+    """One step of `ManageArgs`: a fail, remove, add, readd, attach or replace of `device`."""
 
     verb: Verb
     device: str
@@ -280,24 +274,25 @@ class MemberStep(NamedTuple):
 
 
 class ManageArgs(NamedTuple):
-    """Several of these changes of one array, in order; none is begun unless all could be made."""
+    """Changes several members of one array, in order. No step starts unless all are valid."""
 
     proposal: str
     array: str
     steps: tuple[MemberStep, ...]
     force: bool = False
-    write_mostly: tuple[str, ...] = ()  # of the devices that are added or re-added
-    readwrite: tuple[str, ...] = ()  # of those that are re-added: they lose that flag
+    write_mostly: tuple[str, ...] = ()  # added or re-added devices to mark write-mostly
+    readwrite: tuple[str, ...] = ()  # re-added devices whose write-mostly flag is cleared
 
 
 class Managed(NamedTuple):
-    """The steps that are done; where a word like ``faulty`` was given, each device it meant."""
+    """The completed steps of `manage`. A keyword such as `faulty` gives one step per device."""
 
     done: tuple[MemberStep, ...] = ()
 
 
 class SplitArgs(NamedTuple):
-    """device: by default the last role. force: although no redundancy is left."""
+    """Splits off `device`, by default the last role, as a snapshot. `force` allows the split even
+    if it leaves no redundancy."""
 
     proposal: str
     array: str
@@ -307,7 +302,7 @@ class SplitArgs(NamedTuple):
 
 
 class RejoinArgs(NamedTuple):
-    """array: the snapshot. force: although a disconnected node has it assembled."""
+    """Ends the snapshot named `array`. `force` overrides a disconnected node that still uses it."""
 
     proposal: str
     array: str
@@ -315,7 +310,8 @@ class RejoinArgs(NamedTuple):
 
 
 class ResolveForkArgs(NamedTuple):
-    """keep: the path of a member of the half to keep. Without force, the refusal names the loss."""
+    """Keeps the half of a fork that holds the member at path `keep`. Without `force`, the request
+    is refused with a description of the data that would be lost."""
 
     proposal: str
     array: str
@@ -324,9 +320,9 @@ class ResolveForkArgs(NamedTuple):
 
 
 class EraseArgs(NamedTuple):
-    """Of a device that no array of the cluster has: its superblocks go, and what the cluster left.
+    """Erases the superblocks and cluster metadata of a device that no running array uses.
 
-    force: although it is of another cluster.
+    `force` also accepts a member of another cluster.
     """
 
     proposal: str
@@ -335,14 +331,14 @@ class EraseArgs(NamedTuple):
 
 
 class NodeArgs(NamedTuple):
-    """For transfer, fence_ack, fence_drill, admit."""
+    """Arguments of the verbs `transfer`, `fence_ack`, `fence_drill` and `admit`."""
 
     proposal: str
     node: str
 
 
 class ContinueArgs(NamedTuple):
-    """For continue_without. force: although some in-sync member cannot be checked."""
+    """Arguments of `continue_without`. `force` accepts in-sync members that cannot be checked."""
 
     proposal: str
     node: str
@@ -350,20 +346,20 @@ class ContinueArgs(NamedTuple):
 
 
 class ReloadArgs(NamedTuple):
-    """Configuration is read again. force: revoke keys even if that may get this node fenced."""
+    """Reloads the configuration. `force` revokes keys even if that may get this node fenced."""
 
     proposal: str
     force: bool = False
 
 
 class ShutdownArgs(NamedTuple):
-    """Every connected daemon stops. The arrays start again with the daemons."""
+    """Stops every connected daemon. The arrays start again when the daemons do."""
 
     proposal: str
 
 
 class SyncSpeedArgs(NamedTuple):
-    """Overrides `[resync] speed_max_kib` on all voters. 0: no limit. None: as in their files."""
+    """Overrides `[resync] speed_max_kib` on all voters. 0 means no limit, and None resets it."""
 
     proposal: str
     speed_max_kib: int | None = None
@@ -393,7 +389,7 @@ ChangeArgs = (
     | ShutdownArgs
     | SyncSpeedArgs
 )
-"""Of verbs that change something: a retry carries the same proposal id."""
+"""Arguments of the verbs that change something. A retry must carry the same proposal ID."""
 Args = NoArgs | ArrayArgs | EventsArgs | HistoryArgs | CheckupArgs | DiagnosticsArgs | ChangeArgs
 
 ARGS: dict[Verb, type[Args]] = {
@@ -447,11 +443,11 @@ ARGS: dict[Verb, type[Args]] = {
 
 
 PROPOSAL_MAX_BYTES: Final = 128
-"""Each array remembers its last 64, and a vote carries those of all arrays."""
+"""IDs must be short, because each array keeps its last 64 and a vote carries every array's."""
 
 
 def parse_args(request: Request) -> Args:
-    """The checked arguments of a request; :class:`ProtocolError` for an unknown verb too."""
+    """Return a request's arguments. Raise ProtocolError for bad arguments or an unknown verb."""
     if request.verb not in tuple(Verb):
         raise ProtocolError(f"unknown verb {request.verb[:80]!r}; the verbs are: {', '.join(Verb)}")
     args = build(ARGS[Verb(request.verb)], request.args, request.verb)
@@ -479,14 +475,13 @@ _FIRST_DEFAULTS: Final[dict[type, int]] = {
     ManageArgs: 1,
     EraseArgs: 1,
 }
-"""How many optional arguments each class had in the first release. Never changes."""
+"""The number of optional arguments that each class had in the first release. Never change it."""
 
 
 def request_of(number: int, verb: Verb, args: Args, *, dry_run: bool = False) -> Request:
-    """The request that carries these arguments."""
     assert isinstance(args, ARGS[verb]), (verb, args)
     given = plain(args)
-    # An older daemon refuses an argument that it does not know: send a new one only if it is used.
+    # An older daemon refuses unknown arguments, so omit newer arguments that have their default.
     for name, default in list(args._field_defaults.items())[_FIRST_DEFAULTS.get(type(args), 0) :]:
         if getattr(args, name) == default:
             del given[name]
