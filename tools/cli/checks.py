@@ -1,6 +1,6 @@
-"""What a command line must hold as a whole: nothing missing, nothing that contradicts.
+"""Validation of a parsed command line for missing, unsupported and contradictory options.
 
-Source of the rules and their words: mdadm 4.6, mdadm.c, Create.c, Manage.c.
+The rules and their messages follow mdadm 4.6 (mdadm.c, Create.c and Manage.c).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ REFUSED_EXIT: Final = 1
 
 _FORMATTED: Final = {"detail", "examine", "examine-bitmap", "examine-badblocks", "detail-platform"}
 _ON_DEVICES: Final = ("examine", "examine-bitmap", "examine-badblocks", "zero-superblock")
-"""Actions of misc mode on members."""
+"""Misc-mode actions whose arguments are member devices."""
 _REPORTS: Final = {*_FORMATTED, "query", "wait", "wait-clean", "udev-rules", "dump"} | {
     *("cluster", "mdstat", "why", "check-timing", "test-fencing", "events", "watch", "history"),
     *("wait-ready", "doctor", "report"),
@@ -38,17 +38,17 @@ ON_ARRAYS: Final = {
     *("serve", "resolve-fork"),
     *SCOPED_ACTIONS,
 }
-"""Those on arrays; the others are on either, or on something else."""
+"""Misc-mode actions whose arguments are always arrays."""
 _SCANNING: Final = ("detail", "examine", "stop", "wait", "wait-clean", "detail-platform")
 _IGNORED_IN_MISC: Final = ("test", "config", "metadata", "scan")
-"""mdadm takes these with any of its actions, and ignores them where they mean nothing."""
+"""Options that mdadm accepts with any of its actions, and ignores where they do not apply."""
 SETUP_ACTIONS: Final = ("setup", "add-node", "remove-node")
 _ON_ALL: Final = ("pause", "resume")
-"""Those that are on all arrays if none is named."""
+"""Actions that apply to all arrays if no array is named."""
 
 
 def check(command: Command) -> None:
-    """:class:`UsageError` says why the cluster refuses it, or what is missing or contradicts."""
+    """Normalize the command's array names. Raise UsageError if it is invalid or unsupported."""
     _check_refused(command)
     _check_formats(command)
     _check_scope(command)
@@ -67,7 +67,7 @@ def _check_refused(command: Command) -> None:
 
 
 def _check_scope(command: Command) -> None:
-    """Ignoring --local would change all nodes when one was meant."""
+    """Refuse a misplaced `--local`. Ignoring it would change all nodes when one was meant."""
     given = [name for name in ("local", "all-nodes") if command.has(name)]
     if len(given) > 1:
         raise UsageError("--local and --all-nodes contradict each other: give one of them")
@@ -81,7 +81,7 @@ def _check_scope(command: Command) -> None:
 
 
 def _check_formats(command: Command) -> None:
-    """Which output options go with what, and which exclude each other."""
+    """Refuse output options that do not fit the action, and options that exclude each other."""
     formats = [name for name in ("brief", "export", "json") if command.has(name)]
     if len(formats) > 1 and command.has("json"):
         raise UsageError(f"--{formats[0]} and --json contradict each other: give one of them")
@@ -100,7 +100,7 @@ def _check_formats(command: Command) -> None:
 
 
 def _changes(command: Command, actions: set[str]) -> bool:
-    """Whether it changes anything, and through the daemon."""
+    """Return whether the command asks the daemon for a change."""
     if command.mode is Mode.MISC:
         return not actions & _REPORTS
     return command.mode is not Mode.MONITOR
@@ -171,7 +171,8 @@ def _check_misc_options(command: Command, action: str) -> None:
             places = " or ".join(f"--{one}" for one in actions)
             raise UsageError(f"--{name} is only meaningful with {places}")
     for name, check_value in (("metadata", values.metadata), ("action", values.action)):
-        if command.has(name) and (action != "examine" or command.has("json")):  # mdadm reads others
+        # `--examine` passes other metadata versions on to mdadm, except with `--json`.
+        if command.has(name) and (action != "examine" or command.has("json")):
             check_value(command.given[name])
 
 
@@ -291,7 +292,7 @@ def _check_manage(command: Command) -> None:
 
 
 def _check_grow(command: Command) -> None:
-    """Source: mdadm Grow.c (Grow_reshape)."""
+    """Validate `--grow` by the rules of mdadm's Grow_reshape (Grow.c)."""
     given = command.given
     if "level" in given and not {"size", "raid-devices", "bitmap", "bitmap-chunk"} & set(given):
         raise UsageError("changing the level would require moving data", REFUSED_EXIT)
@@ -323,7 +324,6 @@ def _check_grow(command: Command) -> None:
 
 
 def _check_grow_bitmap(command: Command) -> None:
-    """Source: mdadm.c."""
     if command.steps or {"size", "raid-devices"} & set(command.given):
         raise UsageError(
             "--bitmap changes cannot be used with other geometry changes in --grow mode", 1
@@ -347,7 +347,6 @@ def _no_doubles(devices: Sequence[str]) -> None:
 
 
 def _check_monitor(command: Command) -> None:
-    """Source: mdadm.c."""
     given = command.given
     if not command.steps and not command.has("scan"):
         raise UsageError("Cannot monitor: need --scan or at least one device", 1)
@@ -364,7 +363,7 @@ def _check_monitor(command: Command) -> None:
 
 
 def _nothing_more(command: Command) -> None:
-    """What is refused as a whole."""
+    """Check nothing. `_check_refused` has already refused the modes that use this function."""
 
 
 _BY_MODE: Final = {

@@ -1,6 +1,6 @@
-"""A command line that was understood, as the parser gives it to the actions."""
+"""The parsed form of an `mdcadm` command line."""
 
-# No postponed annotations: NamedTuple would compile each of them at every start.
+# Avoid `from __future__ import annotations`: NamedTuple would compile each one at every start.
 import os
 from collections.abc import Sequence
 from itertools import groupby
@@ -23,17 +23,18 @@ KEYWORDS: Final = {
     "replace": (),
     "with": (),
 }
-"""mdadm's words in place of a device (Manage.c, Manage_subdevs)."""
+"""The mdadm keywords that each action accepts in place of a device (Manage.c, Manage_subdevs)."""
 _OF_KERNEL: Final = ("fail", "remove")
-"""With these mdadm takes a word without a slash for the kernel's name of a device."""
+"""Actions for which mdadm reads a word without a slash as a kernel device name, such as sdb."""
 _OF_MEMBERS: Final = (*_OF_KERNEL, "re-add", "replace", "with", "split")
-"""With these a member may be named by its UUID or number."""
+"""Actions that accept a member's UUID or number in place of a path."""
 
 
 class Step(NamedTuple):
-    """One action on one device ('' where the action takes none). word: an array as it was typed.
+    """One action on one device. `device` is '' if the action takes none.
 
-    write_mostly: True after --write-mostly, False after --readwrite.
+    `word` is an array's name as typed. `write_mostly` is True after `--write-mostly`, False after
+    `--readwrite`, and otherwise None.
     """
 
     action: str
@@ -43,9 +44,9 @@ class Step(NamedTuple):
 
     @property
     def place(self) -> str:
-        """The device as the daemon finds it, whose working directory is another one.
+        """The device as an absolute path, because the daemon has a different working directory.
 
-        Words that are no path stay: ``missing``, ``faulty``, a member's UUID or number.
+        Keywords such as `missing`, and a member's UUID or number, are returned unchanged.
         """
         word = self.device
         if word == "missing" or word in KEYWORDS.get(self.action, ()):
@@ -59,11 +60,10 @@ class Step(NamedTuple):
 
 
 class Command:
-    """A command line that was understood.
+    """A parsed command line. `given` maps the long name of each given option to its value.
 
-    ``array`` is given in the modes that are about one; ``steps`` are the members there (action
-    ``member`` where none is named), else the devices in their order. ``given`` has the options
-    that were given, by their long names, and their values.
+    In modes that act on one array, `array` names it and `steps` lists its members, with the action
+    "member" if no other was given. In other modes, `steps` lists all devices in order.
     """
 
     def __init__(
@@ -74,36 +74,36 @@ class Command:
         self.steps = steps
         self.given = given
         self.verbosity = verbosity
-        self.may_mean_fence = False  # --fence-ack was shortened to --fence, which reads as an order
+        self.may_mean_fence = False  # True if `--fence-ack` was cut to the misleading `--fence`
 
     def has(self, name: str) -> bool:
         return name in self.given
 
     @property
     def action(self) -> str:
-        """What is done: in misc mode the action of the first step, else the mode."""
+        """The first step's action in misc mode, and otherwise the name of the mode."""
         return self.steps[0].action if self.mode is Mode.MISC else self.mode
 
     def parts(self) -> "list[Command]":
-        """One command for each action of misc mode, in their order; else this one."""
+        """Split a misc-mode command into one command per action. Other modes give `[self]`."""
         if self.mode is not Mode.MISC:
             return [self]
         grouped = groupby(self.steps, lambda step: step.action)
         return [self.only(tuple(steps)) for _, steps in grouped]
 
     def only(self, steps: Sequence[Step]) -> "Command":
-        """The same of these steps alone."""
+        """Return a copy of this command that has only the given steps."""
         part = Command(self.mode, tuple(steps), self.given, self.verbosity)
         part.may_mean_fence = self.may_mean_fence
         return part
 
     def words(self) -> list[str]:
-        """A command line of misc mode that says the same, of one action."""
+        """Return mdadm arguments equivalent to this misc-mode command, which has one action."""
         options = {name: value for name, value in self.given.items() if name not in MISC_ACTIONS}
         options = {self.action: self.given.get(self.action, ""), **options}
         louder = ["--verbose" if self.verbosity > 0 else "--quiet"] * abs(self.verbosity)
         said = [f"--{name}={value}" if value else f"--{name}" for name, value in options.items()]
-        # After -- mdadm sees no devices at all.
+        # mdadm ignores devices after "--", so a leading dash is escaped with "./" instead.
         devices = [f"./{name}" if name.startswith("-") else name for name in self.devices]
         return [*said, *louder, *devices]
 
@@ -113,22 +113,22 @@ class Command:
 
     @property
     def places(self) -> tuple[str, ...]:
-        """The devices as the daemon finds them."""
+        """The devices in the form that is sent to the daemon, with paths made absolute."""
         return tuple(step.place for step in self.steps)
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The devices that were named; none where the action is about all."""
+        """The devices named on the command line. Empty if the action applies to all arrays."""
         return tuple(device for device in self.devices if device)
 
     @property
     def brief(self) -> bool:
-        """--scan implies --brief unless -vv (mdadm.c)."""
+        """Whether output is brief. As in mdadm.c, `--scan` implies `--brief` without `-vv`."""
         return self.has("brief") or (self.has("scan") and self.verbosity < 2)
 
 
 class Plea(NamedTuple):
-    """--help or --version was asked for; ``mode`` is the one set by then."""
+    """A request for help or the version. `mode` is the mode that the command line had set."""
 
     what: str
     mode: Mode | None = None

@@ -1,9 +1,9 @@
-"""mdadm's grammar: the words of a command line to one command. Pure; nothing is guessed.
+"""The parser for mdadm's command-line grammar (mdadm 4.6, mdadm.c).
 
-Words are taken in order, as mdadm does (getopt_long in "return in order" mode): an option's
+Words are read from left to right, as getopt_long does in its "return in order" mode. An option's
 meaning may depend on the mode set before it, and in manage mode a device takes the action before
-it. An option that is unknown, ambiguous, misplaced or contradicts another is refused with what
-could have been meant. Source: mdadm 4.6, mdadm.c.
+it. The parser never guesses. It refuses an unknown, ambiguous, misplaced or contradictory option,
+and suggests alternatives.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _TWICE: Final = {
     "kill-subarray": "subarray can only be specified once",
     "update-subarray": "subarray can only be specified once",
 }
-"""mdadm's words where an option that takes a value is given a second time."""
+"""mdadm's error messages for an option that is given twice with different values."""
 _OF_MISC: Final = (Kind.ACTION, Kind.LONE, Kind.SCOPED, Kind.NODE)
 _LAST_WINS: Final = (
     *("prefer", "homehost", "auto", "symlinks", "write-behind", "socket", "increment", "nodes"),
@@ -57,12 +57,12 @@ _LAST_WINS: Final = (
 _FIRST_WINS: Final = ("mail", "program", "delay", "pid-file")
 _ALONE: Final = ("examine", "adopt", "split", "setup")
 _HARMLESS: Final = {"detail", "query", "wait", "wait-clean"}
-"""mdadm drops an action that no device follows. We do so only for these: Pacemaker's Raid1 agent
-runs `--stop ARRAY --wait-clean -W`."""
+"""Actions that are dropped if no device follows them. mdadm drops any such action, and Pacemaker's
+Raid1 agent relies on that when it runs `--stop ARRAY --wait-clean -W`."""
 
 
 def parse(words: Sequence[str]) -> Command | Plea:
-    """The checked command in the words after the program's name; :class:`UsageError` if none."""
+    """Parse and validate the arguments after the program name. Raise UsageError if invalid."""
     command = read(words)
     if isinstance(command, Command):
         check(command)
@@ -70,7 +70,7 @@ def parse(words: Sequence[str]) -> Command | Plea:
 
 
 def read(words: Sequence[str]) -> Command | Plea:
-    """As :func:`parse`, but only the grammar: what is asked for may be refused or incomplete."""
+    """Parse the arguments without validation, so the command may be unsupported or incomplete."""
     if len(words) > WORDS_MAX:
         raise UsageError(
             f"{len(words)} arguments on the command line, at most {WORDS_MAX} are allowed"
@@ -84,7 +84,7 @@ def read(words: Sequence[str]) -> Command | Plea:
 
 
 class _Parser:
-    """The state while words are taken from the left."""
+    """The parser's state while it consumes words from left to right."""
 
     def __init__(self, words: list[str]) -> None:
         self.words = words
@@ -93,7 +93,7 @@ class _Parser:
         self.steps: list[Step] = []
         self.given: dict[str, str] = {}
         self.verbosity = 0
-        self.unused = ""  # an action that has met no device yet
+        self.unused = ""  # the latest action, until a device follows it
         self.write_mostly: bool | None = None
         self.may_mean_fence = False
 
@@ -110,8 +110,6 @@ class _Parser:
             else:
                 self._device(word)
 
-    # --- options ---------------------------------------------------------------------
-
     def _long(self, word: str) -> None:
         name, equals, value = word[2:].partition("=")
         option = _find_long(name)
@@ -123,7 +121,7 @@ class _Parser:
         self.may_mean_fence |= option.name == "fence-ack" and "fence-".startswith(name)
 
     def _short(self, word: str) -> None:
-        """A word of glued letters; the first that takes a value takes the rest."""
+        """Parse a group of short options. The first that takes a value consumes the rest."""
         if word[1:] in OPTIONS or word[1:] in SYNONYMS:
             raise UsageError(f"{word} is not a group of short options; did you mean -{word}?")
         for at, letter in enumerate(word[1:], start=1):
@@ -146,7 +144,7 @@ class _Parser:
 
     def _option(self, option: Option, value: str, shown: str) -> None:
         if shown in ("-c", "--config") and not self.mode and value.startswith(("-h", "--h")):
-            self.given["help-config"] = ""  # mdadm's special case of -c --help
+            self.given["help-config"] = ""  # As in mdadm, `-c --help` shows the config file's help.
             return
         if option.kind is not Kind.ANY:
             self._set_mode(option, shown)
@@ -185,7 +183,7 @@ class _Parser:
             raise UsageError(f"option {shown} not valid in {self.mode} mode, only in {places} mode")
 
     def _misc_action(self, option: Option, value: str) -> None:
-        """Set what is done with the devices that follow; --query only if nothing else is."""
+        """Set the action for the devices that follow. Any action overrides an unused `--query`."""
         before = self.action
         if self.unused == "query" or {self.unused, option.name} <= _HARMLESS:
             before = self.unused = ""
@@ -214,8 +212,6 @@ class _Parser:
             raise UsageError(text.format(old=old, new=value))
         self.given[option.name] = value
 
-    # --- devices ---------------------------------------------------------------------
-
     def _device(self, word: str) -> None:
         if not word or "\0" in word:
             raise UsageError("a device name cannot be empty")
@@ -241,11 +237,9 @@ class _Parser:
         if self.unused and self.unused not in _HARMLESS:
             raise UsageError(f"--{self.unused} needs a device after it")
 
-    # --- the whole -------------------------------------------------------------------
-
     def command(self) -> Command:
-        """What the words say together."""
-        if self.mode is None and self.steps:  # a device alone, as in mdadm
+        """Build the `Command` after all words have been consumed."""
+        if self.mode is None and self.steps:  # As in mdadm, a lone device means `--query`.
             self.mode, self.steps = Mode.MISC, [Step("query", self.steps[0].device)]
         if self.mode is None:
             raise UsageError("nothing to do; see mdcadm --help")
@@ -267,10 +261,10 @@ class _Parser:
 
 
 def _find_long(name: str) -> Option:
-    """By its full name or, as getopt_long does, by a beginning that only one has.
+    """Find an option by its full name or, as getopt_long does, by a unique prefix.
 
-    mdadm's options come first, then ours in the order of their releases, so that shortened options
-    in scripts keep their meaning.
+    An ambiguous prefix prefers mdadm's options, and then `mdcadm`'s own in order of release, so
+    that abbreviations in existing scripts keep their meaning.
     """
     name = SYNONYMS.get(name, name)
     if name in OPTIONS:
@@ -292,6 +286,6 @@ def _find_long(name: str) -> Option:
 
 
 def _close(name: str) -> list[str]:
-    import difflib  # noqa: PLC0415  only for a mistake; the client starts faster without
+    import difflib  # noqa: PLC0415 - imported only after a typo, to keep start-up fast
 
     return difflib.get_close_matches(name.lstrip("-"), [*OPTIONS, *SYNONYMS], n=2, cutoff=0.7)

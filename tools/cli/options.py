@@ -1,13 +1,13 @@
-"""What an option of ``mdcadm`` is. The options themselves are in :mod:`tools.table`."""
+"""The types that describe an option of `mdcadm`. The options are listed in `table.py`."""
 
-# No postponed annotations: NamedTuple would compile each of them at every start.
+# Avoid `from __future__ import annotations`: NamedTuple would compile each one at every start.
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
 
 class Mode(StrEnum):
-    """Each is called as the option that sets it."""
+    """mdadm's major modes. Each value is the name of the option that selects the mode."""
 
     CREATE = "create"
     BUILD = "build"
@@ -21,38 +21,37 @@ class Mode(StrEnum):
 
 
 class Kind(StrEnum):
-    """What an option does to the words around it."""
+    """How an option affects the parsing of the words around it."""
 
-    ANY = "any"  # neither needs a mode nor sets one
-    MODE = "mode"  # only sets the mode
-    ACTION = "action"  # misc mode: what is done with the devices that follow
-    LONE = "lone"  # misc mode: takes no device
-    SCOPED = "scoped"  # misc mode: about the arrays that follow, or all if none does
-    NODE = "node"  # misc mode: its value names a node
-    MEMBER = "member"  # manage mode: what is done with the members that follow
-    PLAIN = "plain"  # is remembered
+    ANY = "any"  # The option is valid in any mode and sets none.
+    MODE = "mode"  # The option only sets the mode.
+    ACTION = "action"  # a misc-mode action on the devices that follow
+    LONE = "lone"  # a misc-mode action that takes no device
+    SCOPED = "scoped"  # a misc-mode action on the arrays that follow, or on all if none follows
+    NODE = "node"  # a misc-mode action whose value names a node
+    MEMBER = "member"  # a manage-mode action on the members that follow
+    PLAIN = "plain"  # The option is only recorded in `Command.given`.
 
 
 class Standing(StrEnum):
-    """How an option of mdadm fares with an array of the cluster."""
+    """How far `mdcadm` supports an mdadm option for cluster arrays."""
 
     SAME = "same"
-    CLUSTER = "cluster-wide"  # the same, and true on every node when it returns
+    CLUSTER = "cluster-wide"  # The option works as in mdadm, and takes effect on every node.
     DIFFERS = "differs"
     IGNORED = "ignored"
     REFUSED = "refused"
-    OWN = "own"  # mdadm has no such option
+    OWN = "own"  # The option exists only in `mdcadm`.
 
 
 class Option(NamedTuple):
-    """A long option.
+    """A long option. `also` lists its synonyms, and `modes` the modes in which it is valid.
 
-    value: what it takes, as shown in the help ('' for nothing, in [] if it may be left out).
-    forces: the mode it sets, and no other may be set. sets: the mode it sets if none is set yet.
-    modes: where it may be used. letter: its short form, in those modes where no option before it
-    in the table has that letter. also: other names. refused: modes in which the cluster cannot
-    honour it, with the reason; ``why`` is the reason if it is refused in all of them, or else
-    what is particular about it.
+    `value` is the placeholder in the help: '' for no value, or in brackets for an optional value.
+    `forces` is a mode that the option sets and requires. `sets` applies only if no mode is set yet.
+    `letter` is the short form. Where options share a letter in a mode, the first in the table wins.
+    `refused` maps each mode in which cluster arrays do not support the option to the reason.
+    `why` is the reason if the option is refused in all modes, and otherwise a note for the manual.
     """
 
     name: str
@@ -73,7 +72,7 @@ class Option(NamedTuple):
         return bool(self.value) and not self.value.startswith("[")
 
     def refusal(self, mode: Mode) -> str:
-        """Why the cluster cannot honour it in this mode; '' if it can."""
+        """Return why cluster arrays do not support this option in `mode`, or '' if they do."""
         if self.standing is Standing.REFUSED:
             return self.why
         return self.refused.get(mode, "")

@@ -1,8 +1,8 @@
-"""All options of ``mdcadm`` in one table: mdadm's, each with its standing, and a few of our own.
+"""The table of `mdcadm` options: all of mdadm's, each with its level of support, and our own.
 
-Source of names, letters and modes: mdadm 4.0 to 4.6, ReadMe.c (long_options, short_opts) and
-mdadm.c (what sets the mode, what is valid in which one). The help, the completions, the man page
-and docs/reference/MDADM.md are made from this table.
+Names, letters and modes follow mdadm 4.0 to 4.6 (long_options and short_opts in ReadMe.c, and the
+mode rules in mdadm.c). The help, the completions, the man page and `docs/reference/MDADM.md` are
+generated from this table.
 """
 
 from __future__ import annotations
@@ -486,18 +486,19 @@ OWN_BY_RELEASE: Final = (
     "migrate older-than rejoin scheduled-check serve shared split test-fencing timeout tls-creds "
     "wait-ready",
 )
-"""The options that each release added. An abbreviation keeps the meaning that it first had."""
+"""The options that each release added. Older options win when an abbreviation is ambiguous."""
 
 
 def names_of(*kinds: Kind) -> tuple[str, ...]:
-    """The options of these kinds, in the order of the table."""
+    """Return the names of the options of these kinds, in table order."""
     return tuple(option.name for option in OPTIONS.values() if option.kind in kinds)
 
 
 def by_letter(letter: str, mode: Mode | None) -> Option | None:
-    """What a letter stands for in a mode; None if nothing has that letter.
+    """Return the option that a letter stands for in `mode`, or None if no option has the letter.
 
-    Before a mode is set it is what sets one. A letter of other modes only is the first of those.
+    Without a mode, prefer an option that sets a mode or needs none. If no option with this letter
+    is valid, return the first, so that the caller can report the wrong mode.
     """
     options = [option for option in OPTIONS.values() if option.letter == letter]
     for option in options:

@@ -1,4 +1,4 @@
-"""The texts of ``mdcadm --help`` and ``--version``."""
+"""The texts of `mdcadm --help` and `--version`."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ _MODES: Final = {
     ),
     Mode.INCREMENTAL: ("--incremental device", "  mdcadm --incremental /dev/sdb\n"),
 }
-"""Usage and examples of each mode that takes more than its name."""
+"""The usage line and examples of each mode that takes arguments."""
 _HANDED: Final = """\
 This is not supported for cluster arrays: {why}.
 For other arrays the command is passed to mdadm unchanged; see mdadm --{mode} --help.
@@ -117,7 +117,7 @@ file: the cluster knows them, and finds its members by their superblocks. With -
 
 
 def help_text(mode: Mode | None) -> str:
-    """The overview, or usage, options and examples of one mode."""
+    """Return the usage, options and examples of `mode`, or the overview if it has no help."""
     if mode not in _MODES:
         return _OVERVIEW
     usage, example = _MODES[mode]
@@ -131,7 +131,7 @@ def help_text(mode: Mode | None) -> str:
 
 
 def options_text() -> str:
-    """Every option that works on cluster arrays, by topic."""
+    """Return the help for every option that works on cluster arrays, grouped by topic."""
     return "\n".join(
         f"{title}:\n" + "".join(_line(option, None) for option in group if _honoured(option, None))
         for title, group in GROUPS.items()
@@ -143,14 +143,14 @@ def _lines(mode: Mode) -> str:
 
 
 def _honoured(option: Option, mode: Mode | None) -> bool:
-    """Whether the cluster honours it (in this mode, if there is one that it does not set)."""
+    """Return whether the help for `mode` lists the option. None means the help for all modes."""
     if mode is not None and (option.kind is Kind.MODE or option.forces not in (None, mode)):
         return False
     return any(not option.refusal(one) for one in option.modes if mode in (None, one))
 
 
 def version_text() -> str:
-    """The installed package's version. libblockdev searches the line for mdadm's."""
+    """Return the version line. It names an mdadm version too, because libblockdev parses that."""
     from importlib.metadata import PackageNotFoundError, version  # noqa: PLC0415
 
     try:

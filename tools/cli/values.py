@@ -1,4 +1,4 @@
-"""Values on the command line: sizes, levels, layouts, UUIDs, names. Each is right or refused."""
+"""Parsers for option values, such as sizes and names. They raise UsageError for invalid input."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mdcluster.devnames import plain_name
 from mdcluster.errors import MdclusterError
 
 INVALID_EXIT: Final = 2
-"""mdadm's exit code for what it does not understand."""
+"""mdadm's exit code for a usage error."""
 
 NAME_MAX: Final = 32
 
@@ -32,7 +32,7 @@ _OTHER_METADATA: Final = ("0", "0.90", "1.0", "1.1", "ddf", "imsm")
 
 
 class UsageError(MdclusterError):
-    """The command line is not what the grammar allows; the text says what was meant."""
+    """The command line is invalid, or asks for something that cluster arrays do not support."""
 
     def __init__(self, text: str, exit_code: int = INVALID_EXIT) -> None:
         self.exit_code = exit_code
@@ -40,19 +40,19 @@ class UsageError(MdclusterError):
 
 
 def parse_size(text: str) -> int | None:
-    """Sectors in ``64``, ``64K``, ``1M``, ``2G``, ``3T``, ``8s``; None if it is none.
+    """Convert a size such as `64K`, `2G` or `8s` to sectors. Return None if it is invalid or 0.
 
-    Without a suffix it is KiB (mdadm util.c parse_size).
+    A number without a suffix is in KiB, as in mdadm's parse_size (util.c).
     """
     match = _SIZE.fullmatch(text)
     if match is None or int(match[1]) == 0:
         return None
     sectors = int(match[1]) * _UNITS[match[2]]
-    return sectors if sectors < 1 << 55 else None  # no device has so many bytes
+    return sectors if sectors < 1 << 55 else None  # The size in bytes must fit in 64 bits.
 
 
 def chunk_sectors(text: str) -> int:
-    """A chunk size: 4 KiB or more, a power of two."""
+    """Parse a chunk size, which must be a power of two and at least 4 KiB."""
     sectors = parse_size(text)
     if sectors is None or sectors < 8 or sectors & sectors - 1:
         raise UsageError(
@@ -62,7 +62,7 @@ def chunk_sectors(text: str) -> int:
 
 
 def bitmap_chunk_sectors(text: str) -> int:
-    """What one bit stands for: a power of two, 4 KiB or more (mdadm Create.c)."""
+    """Parse a bitmap chunk size, which must be a power of two and at least 4 KiB."""
     sectors = parse_size(text)
     if sectors is None or sectors < 8 or sectors & sectors - 1:
         raise UsageError(f"invalid bitmap chunksize: {text}; expected a power of two, such as 64M")
@@ -70,7 +70,7 @@ def bitmap_chunk_sectors(text: str) -> int:
 
 
 def device_sectors(text: str) -> int | None:
-    """``--size``: how much of each device; None for ``max``."""
+    """Parse `--size`, the space to use on each member. Return None for `max`."""
     if text == "max":
         return None
     sectors = parse_size(text)
@@ -80,7 +80,7 @@ def device_sectors(text: str) -> int | None:
 
 
 def speed_kib(text: str) -> int | None:
-    """``--sync-speed``: 0 for ``max``, None for ``default``."""
+    """Parse `--sync-speed`. Return 0 (no limit) for `max`, and None for `default`."""
     if text in ("max", "default", "0"):
         return None if text == "default" else 0
     sectors = parse_size(text)
@@ -92,7 +92,6 @@ def speed_kib(text: str) -> int | None:
 
 
 def level(text: str) -> int:
-    """``raid1``, ``1``, ``mirror``, ``raid10`` or ``10``."""
     if text in _LEVELS:
         return _LEVELS[text]
     if text in _OTHER_LEVELS:
@@ -102,7 +101,7 @@ def level(text: str) -> int:
 
 
 def raid10_layout(text: str) -> int:
-    """md's number for ``nN`` (mdadm util.c parse_layout_10); far and offset are refused."""
+    """Convert a near layout such as `n2` to md's layout number. Refuse far and offset layouts."""
     match = re.fullmatch(r"([nfo])([0-9]{1,3})", text)
     if match is None or not 1 <= int(match[2]) <= 200:
         raise UsageError(f"layout for raid10 must be 'nNN' where NN is a number, not {text}")
@@ -115,14 +114,14 @@ def raid10_layout(text: str) -> int:
 
 
 def count(text: str, what: str, least: int, digits_max: int = 4) -> int:
-    """A number of devices, or of something else."""
+    """Parse an integer of at least `least`. `what` names the counted thing in the error message."""
     if not re.fullmatch(r"[0-9]+", text) or len(text) > digits_max or int(text) < least:
         raise UsageError(f"invalid number of {what}: {text}")
     return int(text)
 
 
 def uuid(text: str) -> str:
-    """The UUID in the canonical form (8-4-4-4-12), from any form mdadm takes."""
+    """Convert any UUID form that mdadm accepts to the canonical form (8-4-4-4-12)."""
     if _UUID.fullmatch(text) is None:
         raise UsageError(f"Bad uuid: {text}; expected 32 hexadecimal digits")
     digits = re.sub(r"[:. -]", "", text).lower()
@@ -131,12 +130,12 @@ def uuid(text: str) -> str:
 
 
 def names_member(text: str) -> bool:
-    """Whether it is a member's UUID or its number, not a path (requests.names.find_member)."""
+    """Return whether `text` is a member's UUID or number rather than a path."""
     return _UUID.fullmatch(text) is not None or re.fullmatch(r"[0-9]{1,4}", text) is not None
 
 
 def absolute(path: str) -> str:
-    """The path from the root; a link at its end stays, those before it do not."""
+    """Make a relative path absolute. Resolve symlinks in its directory part, but not at its end."""
     if path.startswith("/"):
         return path
     folder, name = os.path.split(path)
@@ -149,7 +148,7 @@ def absolute(path: str) -> str:
 
 
 def metadata(text: str) -> str:
-    """``1.2``, the only version written here."""
+    """Parse `--metadata`. Cluster arrays support only version 1.2."""
     if text in _METADATA:
         return "1.2"
     if text in _OTHER_METADATA:
@@ -158,7 +157,6 @@ def metadata(text: str) -> str:
 
 
 def action(text: str) -> str:
-    """``--action``: what people may have md do with the members as they are."""
     if text in _ACTIONS:
         return text
     hint = "the writer does that automatically; " if text in _OTHER_ACTIONS else ""
@@ -166,7 +164,7 @@ def action(text: str) -> str:
 
 
 def bitmap(text: str) -> str:
-    """``internal`` (``clustered`` is the same here) or ``none``."""
+    """Parse `--bitmap` to "internal" or "none". "clustered" is a synonym of "internal"."""
     if text in ("internal", "clustered"):
         return "internal"
     if text == "none":
@@ -178,14 +176,14 @@ def bitmap(text: str) -> str:
 
 NO_HOST: Final = ("any", "<none>", "<ignore>", "")
 NODES_MAX: Final = 32
-"""As many nodes have a bitmap of their own on each member (metadata.layout.PROFILES)."""
+"""The most bitmap slots that a member can have, one per node (`metadata.layout.PROFILES`)."""
 
 
 def set_name(name: str, homehost: str | None, array: str) -> str:
-    """What superblocks are to call an array, '' if just that: HOST:NAME, or --name alone.
+    """Return the name for the superblocks (HOST:NAME or NAME), or '' if it equals `array`.
 
-    mdadm's rule (super1.c, init_super1), but that a host has to be named: the array is at home on
-    all nodes of the cluster.
+    The rule is that of mdadm's init_super1 (super1.c), except that there is no default host,
+    because the array is local to every node.
     """
     if name.partition(":")[0] in NO_HOST:
         name = without_host(name)
@@ -196,12 +194,11 @@ def set_name(name: str, homehost: str | None, array: str) -> str:
 
 
 def without_host(text: str) -> str:
-    """The name in mdadm's HOST:NAME."""
+    """Return the NAME part of mdadm's HOST:NAME."""
     return text.rpartition(":")[2]
 
 
 def nodes(text: str) -> int:
-    """How many nodes have a bitmap at least; 2 to 32."""
     if not re.fullmatch(r"[0-9]{1,9}", text) or int(text) < 2:
         raise UsageError(f"clustered array needs two nodes at least: {text}")
     if int(text) > NODES_MAX:
@@ -210,7 +207,7 @@ def nodes(text: str) -> int:
 
 
 def data_offset(text: str) -> int:
-    """Sectors; whole blocks of 4 KiB."""
+    """Parse `--data-offset` to sectors. The offset must be a multiple of 4 KiB."""
     if text == "variable":
         raise UsageError("data-offset variable is not supported: all members use the same offset")
     sectors = parse_size(text)
@@ -220,7 +217,7 @@ def data_offset(text: str) -> int:
 
 
 def consistency_policy(text: str) -> None:
-    """``bitmap``, or ``resync`` for an array without one."""
+    """Accept only the policy "bitmap", or "resync" for an array without a bitmap."""
     if text in ("journal", "ppl"):
         raise UsageError(f"consistency policy {text} cannot be shared by nodes: use bitmap")
     if text not in ("bitmap", "resync"):
@@ -228,7 +225,7 @@ def consistency_policy(text: str) -> None:
 
 
 def bitmap_of(given: dict[str, str]) -> str:
-    """The bitmap that --bitmap and --consistency-policy ask for together."""
+    """Return the bitmap kind that `--bitmap` and `--consistency-policy` select together."""
     policy = given.get("consistency-policy")
     implied = "none" if policy == "resync" else "internal"
     kind = bitmap(given.get("bitmap", implied))
@@ -238,15 +235,15 @@ def bitmap_of(given: dict[str, str]) -> str:
 
 
 def is_short(text: str) -> bool:
-    """Whether it is `mdN` or `md_N`, for `/dev/mdN`."""
+    """Return whether `text` is `mdN` or `md_N`, which are short for `/dev/mdN`."""
     return re.fullmatch(r"md_?[0-9]+", text) is not None
 
 
 def array_name(text: str) -> str:
-    """What names the array: ``NAME`` of ``/dev/md/NAME``, ``N`` of ``/dev/mdN``, or a UUID.
+    """Return the array's identifier: NAME for `/dev/md/NAME`, N for `/dev/mdN`, or a UUID.
 
-    Another path may lead there: udev's ``/dev/disk/by-id/md-uuid-...``, or ``md/NAME`` in /dev.
-    A new array's name is checked by :func:`new_name`.
+    Other paths, such as udev's `/dev/disk/by-id/md-uuid-...`, are resolved first. The name of a new
+    array must also pass `new_name`.
     """
     path = os.path.realpath(text) if "/" in text and not text.startswith("/dev/md/") else text
     name = text.removeprefix("md").removeprefix("_") if is_short(text) else plain_name(path)
@@ -256,7 +253,7 @@ def array_name(text: str) -> str:
 
 
 def new_name(text: str) -> str:
-    """The name for a new array; letters, digits and ``_ . + -``, up to 32."""
+    """Validate a new array's name, which has up to 32 letters, digits and `_ . + -`."""
     if len(text) > NAME_MAX:
         raise UsageError(f"name '{text}' is too long, {NAME_MAX} chars max.")
     if _NAME.fullmatch(text) is None:

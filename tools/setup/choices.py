@@ -1,4 +1,4 @@
-"""What set-up chooses for the administrator: addresses, shared disks and fencing. Pure."""
+"""Set-up's automatic choices of addresses, shared disks and fencing. This module does no I/O."""
 
 import ipaddress
 import re
@@ -18,7 +18,7 @@ _KERNEL_NAME: Final = re.compile(r"/dev/(sd|vd|xvd|nvme|dm-|loop)[^/]*")
 
 
 class SharedDisk(NamedTuple):
-    """obstacle: why it is no candidate for an array; empty if it is one."""
+    """A disk that all hosts see. `obstacle` says why it cannot be a member, or is '' if it can."""
 
     path: str
     size_bytes: int
@@ -27,7 +27,8 @@ class SharedDisk(NamedTuple):
 
 
 def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: list[str]) -> str:
-    """The address that ssh reaches it by, else its only one, else the nearest to a peer's."""
+    """Choose a host's cluster address. Prefer the address that ssh uses, then IPv4, then the
+    address that shares the longest prefix with a peer's. Raise SetupError on a tie."""
     usable = [one for one in resolved if one in own] or list(own)
     usable = [one for one in usable if ":" not in one] or usable
     ranked = sorted((_distance(one, peers), one) for one in usable)
@@ -40,12 +41,12 @@ def pick_address(host: str, own: Sequence[str], resolved: Sequence[str], peers: 
 
 
 def _distance(address: str, peers: list[str]) -> int:
-    """In bits outside the longest common prefix."""
+    """Return the number of bits after the longest prefix that `address` shares with any peer."""
     own, found = ipaddress.ip_address(address), [129]
     for peer in peers:
         try:
             other = ipaddress.ip_address(peer)
-        except ValueError:  # a host name
+        except ValueError:  # The peer is given by host name.
             continue
         if other.version == own.version:
             found.append((int(own) ^ int(other)).bit_length())
@@ -57,7 +58,7 @@ def is_stable(path: str) -> bool:
 
 
 def shared_disks(seen: Sequence[Sequence[Disk]]) -> list[SharedDisk]:
-    """seen: the disks of each host. A disk is the same if its serial number and size are."""
+    """Return the disks in every host's list in `seen`, matched by serial number and size."""
     found = []
     for serial, size_bytes in dict.fromkeys((x.serial, x.size_bytes) for x in seen[0] if x.serial):
         views = [[x for x in xs if (x.serial, x.size_bytes) == (serial, size_bytes)] for xs in seen]
@@ -74,10 +75,10 @@ def shared_disks(seen: Sequence[Sequence[Disk]]) -> list[SharedDisk]:
 
 
 def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
-    """Settings to add. disks: without the witness.
+    """Return the fencing settings to add. `disks` must not include the quorum disk.
 
-    A watchdog is the last resort, since it resets all hosts in a long loss of quorum. An agent
-    will not do for sites: it is lost with them.
+    A watchdog is the last resort, since it resets all hosts during a long loss of quorum. An agent
+    alone is not enough with sites, because a site's fence devices fail together with the site.
     """
     fence = settings.fence
     if fence.reservations or fence.watchdog or fence.order or settings.driver.kind != "kernel":
@@ -91,7 +92,7 @@ def pick_fencing(settings: Settings, disks: Sequence[SharedDisk]) -> Table:
 
 
 def check_agent(settings: Settings, voters: Sequence[str]) -> None:
-    """A guessed plug could switch off the wrong machine."""
+    """Require distinct fence options per voter, since a guess could power off the wrong host."""
     if (agent := settings.fence.agent) is None:
         return
     for name in voters:
@@ -107,7 +108,7 @@ def check_agent(settings: Settings, voters: Sequence[str]) -> None:
 
 
 def check_cluster(settings: Settings, nodes: Sequence[NodeLine]) -> None:
-    """Set-up refuses what the doctor would report."""
+    """Raise SetupError for a configuration that `mdcadm --doctor` would report as faulty."""
     check_agent(settings, [node.name for node in nodes if not node.spectator])
     if found := cluster_findings(settings, nodes):
         raise SetupError(found[0].text)

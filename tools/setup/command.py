@@ -1,4 +1,4 @@
-"""Shows a set-up plan, asks, runs it and ends with the doctor."""
+"""The flow of a set-up command: show the plan, confirm it, run it, and finish with `--doctor`."""
 
 import json
 import sys

@@ -1,7 +1,7 @@
-"""The plan of `--setup`.
+"""The plan for `mdcadm --setup`.
 
-Existing settings are the base, and set-up only adds to them. So a repeated command arrives at the
-same files, wherever the last one stopped. No daemon starts before all hosts have their files.
+Set-up starts from the existing settings and only adds to them, so repeating an interrupted command
+produces the same files. No daemon starts before all hosts have their files.
 """
 
 from collections.abc import Iterator, Sequence
@@ -70,7 +70,7 @@ def _steps(
         each(stale, lambda host: host.write(File.CLUSTERIPS, whole))
 
     def write_settings() -> None:
-        for host in hosts:  # the first host first, since its file is the base of a repetition
+        for host in hosts:  # Keep this order: a repeated run starts from the first host's file.
             if files.values_of(host.files[File.SETTINGS]) != files.values_of(text):
                 steps.write_settings(host, text)
 
@@ -109,7 +109,7 @@ def _check_clusterips(host: Host, planned: dict[str, NodeLine], *, force: bool) 
 
 
 def _base_settings(hosts: Sequence[Host]) -> str:
-    """The file that includes the settings of all others, or else the first host's."""
+    """Return the settings file that includes all other hosts' settings, else the first host's."""
     texts = [host.files[File.SETTINGS] for host in hosts]
     complete = (new for new in texts if not any(files.lost_keys(old, new) for old in texts))
     return next(complete, texts[0])
@@ -126,7 +126,7 @@ def _check_settings(host: Host, text: str, *, force: bool) -> None:
 
 
 def _witness_disk(hosts: Sequence[Host], path: str, *, is_new: bool) -> Disk:
-    """path: as the first host knows it."""
+    """Check that all hosts share a usable quorum disk, which is at `path` on the first host."""
     disk = _one_disk(hosts[0], path)
     if not choices.is_stable(disk.path):
         raise SetupError(f"{path} can change at a reboot; name the witness by /dev/disk/by-id")
@@ -157,7 +157,7 @@ def _one_disk(host: Host, path: str) -> Disk:
 
 def _format_witness(hosts: Sequence[Host], path: str) -> None:
     hosts[0].call(Op.INIT_WITNESS, path=path)
-    _witness_disk(hosts, path, is_new=False)  # proves that the hosts share it
+    _witness_disk(hosts, path, is_new=False)  # Every host must now see the new witness ID.
 
 
 def _shared_disks(hosts: list[Host], settings: Settings, witness: Disk | None) -> list[SharedDisk]:

@@ -1,4 +1,4 @@
-"""Edits of clusterips and mdcluster.toml that keep the administrator's text. Pure."""
+"""Text edits of clusterips and mdcluster.toml that preserve comments and layout, without I/O."""
 
 import tomllib
 from collections.abc import Iterator, Mapping, MutableMapping
@@ -17,7 +17,7 @@ Key = tuple[str, ...]
 
 
 def nodes_of(text: str) -> dict[str, NodeLine] | None:
-    """Empty for a file with only comments; None for an invalid one."""
+    """Parse clusterips into nodes by name. Return {} if it has only comments, None if invalid."""
     if not any(line.partition("#")[0].strip() for line in text.splitlines()):
         return {}
     try:
@@ -51,7 +51,7 @@ def flatten(table: Mapping[str, Any], above: Key = ()) -> Iterator[tuple[Key, An
 
 
 def lost_keys(old: str, new: str) -> list[str]:
-    """The settings of `old` that `new` lacks, or gives another value."""
+    """Return the keys of the settings in `old` that `new` omits or changes."""
     kept = values_of(new)
     return [".".join(key) for key, value in values_of(old).items() if kept.get(key) != value]
 
@@ -88,7 +88,8 @@ def without_fence_options(text: str, name: str) -> str:
 
 
 def _verified(text: str, wanted: dict[Key, Any]) -> str:
-    """tomlkit misplaces keys in some layouts; then the values count for more than the comments."""
+    """Return `text` if its values equal `wanted`, else rebuild it without comments. tomlkit
+    misplaces keys in some layouts."""
     try:
         if values_of(text) == wanted:
             return text
@@ -115,7 +116,7 @@ def has_secrets(text: str) -> bool:
 
 
 def shown(text: str) -> list[str]:
-    """One line per setting, without passwords."""
+    """Format one line per setting, with passwords hidden."""
     values = values_of(text).items()
     return [
         f"{'.'.join(key)} = "

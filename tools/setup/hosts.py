@@ -1,6 +1,6 @@
 """Sessions with `mdclusterd --provision`, over ssh or on this host.
 
-The remote command is a constant. Everything that a user typed travels as JSON on its input.
+The remote command is a constant. User input travels only as JSON, so no shell ever parses it.
 """
 
 import json
@@ -19,7 +19,7 @@ from mdcluster.version import VERSION
 
 SSH: Final = ("ssh", "-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "--")
 HELPER: Final = (
-    # sudo's own search path may lack /usr/local/bin.
+    # Resolve the program's path first, because sudo's search path may lack /usr/local/bin.
     "sh -c 'test $(id -u) = 0 && exec mdclusterd --provision; "
     'exec sudo -n "$(command -v mdclusterd || echo mdclusterd)" --provision\''
 )
@@ -29,11 +29,12 @@ T = TypeVar("T")
 
 
 class UnreachableError(SetupError):
-    """ssh cannot log in."""
+    """ssh cannot log in to the host."""
 
 
 class Host:
-    """target: as ssh takes it; empty for this host. `files` follows this session's writes."""
+    """A session with the ssh destination `target`, or with this host if `target` is empty.
+    `files` caches the host's configuration files, and `write` keeps the cache current."""
 
     def __init__(self, target: str) -> None:
         self.target = target
@@ -54,7 +55,7 @@ class Host:
 
     def _greet(self) -> None:
         assert self._process.stdout is not None
-        for line in self._process.stdout:  # a login script may print first
+        for line in self._process.stdout:  # A login script may print lines before the greeting.
             _, found, version = line.decode(errors="replace").strip().partition(GREETING)
             if found and version != VERSION:
                 raise SetupError(f"{self.name} has mdcluster {version}; install {VERSION} there")
@@ -68,7 +69,7 @@ class Host:
         )
 
     def close(self) -> None:
-        """The helper finishes a request that it has begun, and exits."""
+        """Close the remote helper's input. The helper finishes its current request and exits."""
         assert self._process.stdin is not None
         with suppress(OSError):
             self._process.stdin.close()
@@ -117,7 +118,7 @@ class Sessions(ExitStack):
 
 
 def resolve(target: str) -> list[str]:
-    """The addresses that ssh would try, with the aliases of its configuration."""
+    """Return the addresses that ssh would try for `target`, after applying ssh's configuration."""
     try:
         options = subprocess.run(
             ["ssh", "-G", "--", target], capture_output=True, text=True, timeout=30, check=False
@@ -130,7 +131,7 @@ def resolve(target: str) -> list[str]:
 
 
 def each(hosts: Sequence[Host], work: Callable[[Host], T]) -> list[T]:
-    """In parallel. The error names every host that has failed."""
+    """Run `work` on all hosts in parallel. Raise one SetupError that lists every failed host."""
     pool = ThreadPoolExecutor(max(len(hosts), 1))
     futures = [pool.submit(work, host) for host in hosts]
     pool.shutdown(wait=False)

@@ -1,6 +1,6 @@
-"""The plans of `--add-node` and `--remove-node`. They run on a node of the cluster.
+"""The plans for `--add-node` and `--remove-node`, which run on an existing node.
 
-The settings name only nodes that clusterips has, so each host's files are valid after every write.
+The edits are ordered so that a running node's settings never name a node that its clusterips lacks.
 """
 
 from collections.abc import Iterator, Sequence
@@ -41,7 +41,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> Plan:
     _check_newcomer(new, others, text, force=force)
 
     def write_new() -> None:
-        # Its settings name the state directory, where the key goes.
+        # Write the settings first, because they name the state directory that receives the key.
         steps.write_settings(new, text)
         own = replace(line, keys=(new.call(Op.KEYGEN),) if keyed else ())
         whole = files.with_node(local.files[File.CLUSTERIPS], own)
@@ -75,7 +75,7 @@ def plan_add(sessions: Sessions, spec: HostSpec, *, force: bool) -> Plan:
 def _check_newcomer(new: Host, others: Nodes, text: str, *, force: bool) -> None:
     present = files.nodes_of(new.files[File.CLUSTERIPS])
     knows_us = any(others.get(name) == node for name, node in (present or {}).items())
-    if knows_us and new.survey.node == new.name:  # an interrupted run, or a node that was removed
+    if knows_us and new.survey.node == new.name:  # The host was partly added, or removed earlier.
         return
     if new.survey.has_state:
         raise SetupError(
@@ -123,7 +123,8 @@ def plan_remove(sessions: Sessions, name: str) -> Plan:
 
 
 def _removal(name: str, members: list[Host], leaver: Host | None, *, spare: bool) -> Iterator[Step]:
-    """spare: the others are a quorum without it, so it stops first and cannot become the writer."""
+    """Yield the steps that remove node `name`. `spare` means that the others have a quorum without
+    it. The node is then stopped first, so that it cannot become the writer."""
 
     def stop_arrays(host: Host) -> None:
         status = members[0].status()
@@ -161,7 +162,7 @@ def _removal(name: str, members: list[Host], leaver: Host | None, *, spare: bool
 
 
 def _refuse_arrays(member: Host, name: str) -> None:
-    """Without its line and its fence options, it could no longer be fenced."""
+    """Refuse to remove a node that still runs an array, since it could no longer be fenced."""
     if arrays := member.call(Op.ARRAYS_OF, node=name):
         raise SetupError(
             f"{name} may still write to {', '.join(arrays)}; start its daemon, or wait until it is "
@@ -178,7 +179,8 @@ def _open_local(sessions: Sessions) -> tuple[Host, Nodes]:
 
 
 def _open_members(sessions: Sessions, local: Host, nodes: Nodes, changing: str) -> list[Host]:
-    """All must take part: one that missed the change could not fence, or reach, the other."""
+    """Open a session with every node. A node that missed the change could not reach or fence the
+    node `changing`, so all must be running."""
     hosts = []
     for name, node in nodes.items():
         host = local if name == local.name else sessions.open(_target(name, node))
@@ -198,7 +200,7 @@ def _open_members(sessions: Sessions, local: Host, nodes: Nodes, changing: str) 
 def _open_leaver(
     sessions: Sessions, name: str, node: NodeLine | None, others: Nodes
 ) -> Host | None:
-    """None if it is down, or is no longer the host that the cluster knew."""
+    """Open a session with the node to remove. Return None if it is down or was reconfigured."""
     if node is None and not resolve(name):
         return None
     try:

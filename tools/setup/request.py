@@ -1,4 +1,4 @@
-"""The command line of `--setup` and `--add-node`, parsed. Pure."""
+"""Parsing of the host arguments and options of `--setup` and `--add-node`."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -19,7 +19,7 @@ Table = dict[str, Any]
 
 @dataclass
 class HostSpec:
-    """`[USER@]HOST[,OPTION...]`. line_options: those that go into clusterips as they are."""
+    """A parsed `[USER@]HOST[,OPTION...]`. `line_options` are copied into clusterips unchanged."""
 
     target: str
     name: str = ""
@@ -63,7 +63,7 @@ def _host(word: str) -> HostSpec:
 
 
 def requested_settings(given: Mapping[str, str]) -> Table:
-    """What the options say, as a part of mdcluster.toml. The settings' parser checks the values."""
+    """Convert the options to a table for mdcluster.toml. The settings parser validates it later."""
     table: Table = {}
     if "name" in given:
         table["cluster"] = {"name": given["name"]}

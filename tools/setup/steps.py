@@ -1,4 +1,4 @@
-"""A plan, and the steps that set-up, adding and removing have in common."""
+"""The `Plan` type, and the steps shared by `--setup`, `--add-node` and `--remove-node`."""
 
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +20,7 @@ POLL_S: Final = 0.25
 
 
 class Step(NamedTuple):
-    """Every step can be repeated."""
+    """One step of a plan. Every step must be safe to repeat."""
 
     text: str
     run: Callable[[], object]
@@ -28,7 +28,8 @@ class Step(NamedTuple):
 
 @dataclass
 class Plan:
-    """sections: what is shown before the steps. doctor: the host that runs it at the end."""
+    """The steps of a set-up command. `sections` is the summary that is printed before the steps,
+    and `doctor` is the host that runs `mdcadm --doctor` at the end."""
 
     doctor: Host
     steps: list[Step] = field(default_factory=list)
@@ -42,7 +43,7 @@ def on_each(text: str, hosts: Sequence[Host], op: Op, **args: object) -> Step:
 def new_lines(
     specs: Sequence[HostSpec], hosts: Sequence[Host], others: Sequence[NodeLine] = ()
 ) -> list[NodeLine]:
-    """The clusterips lines of these hosts, without keys. Gives each host its node name."""
+    """Return the hosts' clusterips lines, without keys, and set each `Host.name`."""
     resolved = [[] if spec.addresses else resolve(spec.target) for spec in specs]
     peers = [node.addresses[0].host for node in others]
     peers += [
@@ -71,7 +72,7 @@ def fence_options(specs: Sequence[HostSpec], hosts: Sequence[Host]) -> dict[str,
 def host_tests(
     settings: Settings, new: Sequence[tuple[Host, NodeLine]], everyone: Sequence[Host]
 ) -> Iterator[Step]:
-    """Of the hosts whose daemons do not run yet."""
+    """Yield the network test and the kernel self-test for hosts whose daemon is not running yet."""
     idle = [(host, line) for host, line in new if not host.survey.running]
 
     def try_network() -> None:
@@ -90,7 +91,7 @@ def prepare_watchdog(settings: Settings, hosts: Sequence[Host]) -> Iterator[Step
     if device := settings.fence.watchdog:
         for host in (one for one in hosts if not one.survey.running):
             for taken, program in host.survey.watchdog_users:
-                # The first watchdog has two names.
+                # /dev/watchdog and /dev/watchdog0 are the same device.
                 if taken.removesuffix("0") == str(device).removesuffix("0"):
                     raise SetupError(
                         f"{program} on {host.name} uses {taken}, which only one program can; "
@@ -105,7 +106,7 @@ def write_settings(host: Host, text: str) -> None:
 
 
 def reload_all(hosts: Sequence[Host]) -> None:
-    """The writer comes last, so that it changes the voters when all nodes know the change."""
+    """Reload all hosts, the writer last, so that all know the new nodes when the voters change."""
     status = hosts[0].status()
     writer = status.writer if status else ""
     for group in (False, True):
@@ -125,7 +126,7 @@ def wait_until(hosts: Sequence[Host], reached: Callable[[ClusterStatus], bool], 
 
 
 def wait_joined(hosts: Sequence[Host], settings: Settings) -> Step:
-    """Until all see each other, and every vote can be cast."""
+    """Return a step that waits until all hosts see each other and all votes are available."""
 
     def joined(status: ClusterStatus) -> bool:
         up = {x.name for x in status.nodes if x.alive and x.role is not NodeRole.UNKNOWN}
