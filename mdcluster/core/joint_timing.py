@@ -37,6 +37,10 @@ class JointTiming(Timing):
         return max(side.watchdog_fence_ms or 0 for side in self.sides) or None
 
     @property
+    def watchdog_reset_ms(self) -> int:
+        return max(side.watchdog_reset_ms for side in self.sides)
+
+    @property
     def expiry_ms(self) -> int:
         """The time after which all leases and grace periods under either timings have ended."""
         return max(

@@ -25,6 +25,20 @@ def valid_timing(rng):
             return timing
 
 
+STOP_SPANS = {"lease_usable_ms", "io_lease_usable_ms", "watchdog_feed_ms"}
+
+
+def test_every_derived_span_is_on_the_safe_side_of_both_timings():
+    rng = random.Random(2)
+    names = [name for name, value in vars(Timing).items() if isinstance(value, property)]
+    assert set(names) > STOP_SPANS
+    for _ in range(200):
+        sides = valid_timing(rng), valid_timing(rng)
+        for name, side in product(names, sides):
+            in_force, own = getattr(joint(*sides), name), getattr(side, name)
+            assert in_force <= own if name in STOP_SPANS else in_force >= own, name
+
+
 def test_whoever_waits_outlasts_whoever_must_stop():
     rng = random.Random(1)
     for _ in range(200):
