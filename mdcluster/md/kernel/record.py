@@ -27,8 +27,13 @@ class Record:
 
     def save(self) -> None:
         """Write the notes and wake `Watch`. Call this after any change of the saved state."""
-        members = self.table.members.values()
-        notes = Notes(
+        with self._noting:  # An older snapshot must not be written after a newer one.
+            write_notes(self.path, self._snapshot())
+        self.table.members_changed()
+
+    def _snapshot(self) -> Notes:
+        members = [*self.table.members.values()]
+        return Notes(
             self.md.state.uuid,
             self.slot_offset_sectors,
             self.md.read_only,
@@ -38,9 +43,6 @@ class Record:
             tuple(m.device for m in self.table.just_failed),
             tuple(m.device for m in members if m.standing_in),
         )
-        with self._noting:
-            write_notes(self.path, notes)
-        self.table.members_changed()
 
     def set_copies_all(self, on: bool) -> None:
         if self.copies_all != on:
