@@ -761,8 +761,8 @@ def _tell_left_running(runtime: Runtime, view: Callable[[], NodeView]) -> None:
     known = {state.uuid: state.name for state in states_of(view())}
     names = ", ".join(known.get(array, array) for array in runtime.left_running)
     log.warning(
-        "in use and left running: %s; other nodes will wait for this one, and the watchdog will "
-        "reset this host unless mdclusterd is started again",
+        "in use and left running: %s; other nodes will wait for this one, and may have it "
+        "fenced, unless mdclusterd is started again",
         names,
     )
 

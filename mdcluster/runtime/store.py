@@ -326,7 +326,7 @@ class Store:
         try:
             self._replace_file(data)
         except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not self.path.exists():
                 raise
             os.truncate(self.path, os.stat(self.path).st_size)  # frees the preallocated blocks
             self._replace_file(data)

@@ -124,7 +124,7 @@ def _check_misc(command: Command) -> None:
             raise UsageError("No devices given.")
     if action == "split":
         _check_split(command)
-    if command.has("resolve-fork") and (len(command.steps) > 1 or not command.given.get("keep")):
+    if action == "resolve-fork" and (len(command.steps) > 1 or not command.given.get("keep")):
         raise UsageError("give one array and the half to keep: --resolve-fork ARRAY --keep=MEMBER")
     if action == "adopt":
         _no_doubles(command.devices)

@@ -319,6 +319,15 @@ def test_a_failed_compaction_is_no_failed_append(
     assert reopened(tmp_path).memory.promise == Promise(7, None)
 
 
+def test_a_first_start_on_a_full_file_system_names_the_cause(tmp_path, monkeypatch):
+    def no_space(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(os, "rename", no_space)
+    with pytest.raises(StoreError, match="No space left"):
+        Store.open(tmp_path, fresh=True).append([promise(1)])
+
+
 def test_a_journal_that_cannot_be_compacted_stays_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

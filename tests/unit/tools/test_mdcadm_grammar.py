@@ -525,3 +525,9 @@ def test_adopt_and_release_misused(line: str, why: str) -> None:
 def test_superblocks_are_named_as_by_mdadm(given: str, set_name: str) -> None:
     args = create_args(parse(f"-C /dev/md0 -l1 -n2 a b {given}"))
     assert (args.name, args.set_name) == ("0", set_name)
+
+
+@pytest.mark.parametrize("rest", ["/dev/md/a", "/dev/md/a /dev/md/b --keep=/dev/sdb"])
+def test_resolve_fork_needs_one_array_and_the_half_to_keep(rest):
+    with pytest.raises(UsageError, match="give one array and the half to keep"):
+        parse(f"--resolve-fork {rest}")
