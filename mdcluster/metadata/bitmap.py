@@ -1,8 +1,8 @@
-"""Write-intent bitmaps as raw bytes: bit i is chunk i, the lowest bit of a byte first.
+"""Write-intent bitmaps as raw bytes.
 
-What else may stand in a slot: :mod:`mdcluster.metadata.slot`. All functions are pure; offsets and
-sizes are in sectors of 512 bytes. For raid1 the bits cover the component size, for raid10 the array
-size, as in md.
+Bit i stands for chunk i, and the lowest bit of a byte comes first. As in md, the bits cover one
+member's data for raid1 and the whole array for raid10. A sector is 512 bytes. On disk, a header
+may precede the bits (see `mdcluster.metadata.slot`).
 """
 
 from __future__ import annotations
@@ -14,33 +14,33 @@ from typing import Final
 from mdcluster.metadata.superblock import BLOCK
 
 MIN_CHUNK_SECTORS: Final = 128  # 64 KiB
-PAGE_CHUNK_MAX_SECTORS: Final = 4096  # no longer used here; kept for programs that import it
+PAGE_CHUNK_MAX_SECTORS: Final = 4096  # unused here, but part of the released interface
 DEFAULT_CHUNK_SECTORS: Final = 64 * 2048  # 64 MiB, as in mdadm
 CHUNKS_MIN: Final = 256
 SLOT_BYTES_MAX: Final = 1024 * 1024
 HEAD_BYTES: Final = 256
-"""Of bitmap_super_t (drivers/md/md-bitmap.h), which md since Linux 6.18 has before the bits."""
+"""The size of md's `bitmap_super_t` (drivers/md/md-bitmap.h), which precedes the bits in a slot
+since Linux 6.18."""
 
 _SET = re.compile(rb"[^\x00]")
 _CLEAR = re.compile(rb"[^\xff]")
 
 
 def chunk_count(covered_sectors: int, chunk_sectors: int) -> int:
-    """How many chunks cover `covered_sectors`."""
     return -(-covered_sectors // chunk_sectors)
 
 
 def slot_bytes(covered_sectors: int, chunk_sectors: int) -> int:
-    """The room of one slot: md's head and a bit for each chunk, in whole blocks of 4 KiB."""
+    """Return the size of a slot: md's header plus one bit per chunk, rounded up to 4 KiB."""
     bits = 8 * HEAD_BYTES + chunk_count(covered_sectors, chunk_sectors)
     return -(-bits // (8 * BLOCK)) * BLOCK
 
 
 def choose_chunk_sectors(covered_sectors: int) -> int:
-    """The default chunk size: 64 MiB, so that few writes have to set a bit first.
+    """Return the default chunk size, normally 64 MiB, so that few writes must set a bit first.
 
-    It is less for arrays under 16 GiB, where a few writes would otherwise mark everything, and more
-    where the bits would not fit a slot.
+    Arrays under 16 GiB get smaller chunks, or a few writes would mark the whole array dirty. Very
+    large arrays get larger chunks, so that the bits fit into a slot.
     """
     chunk = DEFAULT_CHUNK_SECTORS
     while chunk > MIN_CHUNK_SECTORS and covered_sectors < CHUNKS_MIN * chunk:
@@ -51,19 +51,19 @@ def choose_chunk_sectors(covered_sectors: int) -> int:
 
 
 def chunks_of(lo_sectors: int, hi_sectors: int, chunk_sectors: int) -> range:
-    """The chunks that the sectors [lo, hi) touch."""
+    """Return the numbers of the chunks that overlap the sectors [lo, hi)."""
     if hi_sectors <= lo_sectors:
         return range(0)
     return range(lo_sectors // chunk_sectors, chunk_count(hi_sectors, chunk_sectors))
 
 
 def set_range(bits: bytearray, first: int, end: int) -> None:
-    """Set the bits [first, end). IndexError beyond the buffer, with nothing changed."""
+    """Set the bits [first, end). If they exceed the buffer, raise `IndexError` and set none."""
     _write_range(bits, first, end, True)
 
 
 def clear_range(bits: bytearray, first: int, end: int) -> None:
-    """Clear the bits [first, end). IndexError beyond the buffer, with nothing changed."""
+    """Clear the bits [first, end). If they exceed the buffer, raise `IndexError` and clear none."""
     _write_range(bits, first, end, False)
 
 
@@ -75,13 +75,13 @@ def _write_range(bits: bytearray, first: int, end: int, value: bool) -> None:
 
 
 def are_set(bits: bytes | bytearray, first: int, end: int) -> bool:
-    """Whether all bits [first, end) are set. IndexError beyond the buffer."""
+    """Return whether all bits [first, end) are set. Raise `IndexError` if they exceed `bits`."""
     lo, hi, mask = _within(bits, first, end)
     return int.from_bytes(bits[lo:hi], "little") & mask == mask
 
 
 def _within(bits: bytes | bytearray, first: int, end: int) -> tuple[int, int, int]:
-    """The bytes [lo, hi) that have the bits [first, end), and where in them these are."""
+    """Return the byte range [lo, hi) that contains the bits [first, end), and their mask in it."""
     if not 0 <= first <= end <= 8 * len(bits):
         raise IndexError(f"bits [{first}, {end}) are not within {8 * len(bits)}")
     lo = first // 8
@@ -89,7 +89,7 @@ def _within(bits: bytes | bytearray, first: int, end: int) -> tuple[int, int, in
 
 
 def count(bits: bytes | bytearray, limit: int | None = None) -> int:
-    """How many of the first `limit` bits (all, if None) are set."""
+    """Count the set bits among the first `limit` bits, or among all bits if `limit` is None."""
     word = int.from_bytes(bits, "little")
     if limit is not None and limit < 8 * len(bits):
         word &= (1 << limit) - 1
@@ -97,7 +97,7 @@ def count(bits: bytes | bytearray, limit: int | None = None) -> int:
 
 
 def extent_count(bits: bytes | bytearray, limit: int | None = None) -> int:
-    """How many runs `extents` gives, without walking through them."""
+    """Count the runs of set bits. This is faster than iterating over `extents`."""
     word = int.from_bytes(bits, "little")
     if limit is not None and limit < 8 * len(bits):
         word &= (1 << limit) - 1
@@ -107,12 +107,12 @@ def extent_count(bits: bytes | bytearray, limit: int | None = None) -> int:
 def extents(
     bits: bytes | bytearray, limit: int | None = None, *, start: int = 0
 ) -> Iterator[tuple[int, int]]:
-    """The runs [first, end) of set bits within [start, limit), in rising order."""
+    """Yield each run [first, end) of set bits within [start, limit), in ascending order."""
     end_of_all = 8 * len(bits) if limit is None else min(limit, 8 * len(bits))
     first: int | None = None
     bit, end_bytes = start, -(-end_of_all // 8)
     while bit < end_of_all:
-        if bit % 8 == 0:  # over whole bytes that change nothing
+        if bit % 8 == 0:  # Skip whole bytes in which no run starts or ends.
             found = (_SET if first is None else _CLEAR).search(bits, bit // 8, end_bytes)
             bit = 8 * found.start() if found else end_of_all
             if bit >= end_of_all:
@@ -131,14 +131,14 @@ def extents(
 def sector_extents(
     bits: bytes | bytearray, hi_sectors: int, chunk_sectors: int, *, lo_sectors: int = 0
 ) -> Iterator[tuple[int, int]]:
-    """The runs of dirty sectors within [lo, hi), in rising order; no other bit is looked at."""
+    """Yield each run of dirty sectors within [lo_sectors, hi_sectors), in ascending order."""
     chunks = chunks_of(lo_sectors, hi_sectors, chunk_sectors)
     for first, end in extents(bits, chunks.stop, start=chunks.start):
         yield max(first * chunk_sectors, lo_sectors), min(end * chunk_sectors, hi_sectors)
 
 
 def union(slots: Iterable[bytes | bytearray]) -> bytes:
-    """The bits set in any of the slots; as long as the longest."""
+    """Return the bitwise OR of the slots. The result is as long as the longest slot."""
     word, length = 0, 0
     for bits in slots:
         word |= int.from_bytes(bits, "little")

@@ -1,7 +1,7 @@
-"""What can be wrong on one member although each block by itself is whole. Pure, but for reading.
+"""Consistency checks between the metadata structures of one member.
 
-Superblock, header and bitmaps are held against each other, against the bounds of the array, and
-their places against each other. Nothing is raised; each finding is one error with its place.
+The checks find contradictions, impossible values and overlaps among structures whose checksums are
+valid. Each check yields its findings as `MetadataError` objects instead of raising them.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _ADVICE = "do not write to this member; compare it with the others"
 
 
 class Region(NamedTuple):
-    """A place that something has for itself: bytes [lo, hi) of the device."""
+    """The bytes [lo, hi) of a device that one structure occupies."""
 
     what: str
     lo: int
@@ -49,7 +49,7 @@ class Region(NamedTuple):
 def regions(
     superblock: Superblock, header: Header | None, bitmap_head: BitmapHead | None
 ) -> tuple[Region, ...]:
-    """Everything that has its place on a member. bitmap_head: what was read of its own bitmap."""
+    """Return a member's regions by offset. `bitmap_head` is its internal bitmap's header."""
     data_at = superblock.data_offset_sectors * SECTOR
     found = [
         Region("the superblock", SUPER_OFFSET_BYTES, SUPER_OFFSET_BYTES + _HEAD_ONLY_BYTES),
@@ -71,7 +71,7 @@ def regions(
 
 
 def overlaps(places: tuple[Region, ...], size_bytes: int, path: str) -> Iterator[MetadataError]:
-    """Two in one place, or one beyond the end of the device. places: as `regions` gives them."""
+    """Yield errors for regions that overlap or exceed the device. `places` must be sorted."""
     last = places[0]
     for one in places[1:]:
         if one.lo < last.hi:
@@ -90,7 +90,7 @@ def overlaps(places: tuple[Region, ...], size_bytes: int, path: str) -> Iterator
 
 
 def bounds(superblock: Superblock, path: str) -> Iterator[MetadataError]:
-    """Numbers of a superblock that its own array cannot have."""
+    """Yield an error for each superblock value that the array's geometry rules out."""
     where = Where(path, SUPER_OFFSET_BYTES)
     for text in _out_of_bounds(superblock):
         yield DamagedError(where, text, _ADVICE)
@@ -120,9 +120,9 @@ def _out_of_bounds(superblock: Superblock) -> Iterator[str]:
 
 
 def internal_bitmap(superblock: Superblock, head: BitmapHead, path: str) -> Iterator[MetadataError]:
-    """Does the bitmap of this array stand where the superblock says? head: what was read there.
+    """Yield an error unless `head`, read at the superblock's bitmap offset, is this array's bitmap.
 
-    Only who has a role: mdadm --grow writes none to spares, though their superblocks name one.
+    Spares are skipped: `mdadm --grow` writes no bitmap to them, though their superblocks name one.
     """
     if superblock.role > ROLE_MAX:
         return
@@ -141,7 +141,7 @@ def internal_bitmap(superblock: Superblock, head: BitmapHead, path: str) -> Iter
 
 
 def area_agrees(superblock: Superblock, header: Header, path: str) -> Iterator[MetadataError]:
-    """Does the header describe the array that the superblock is of?"""
+    """Yield an error for each mismatch between the cluster area's header and the superblock."""
     where = Where(path, header.area.header_offset_bytes(header.copy))
     if not superblock.guarded:
         yield UnfinishedError(
@@ -160,7 +160,7 @@ def area_agrees(superblock: Superblock, header: Header, path: str) -> Iterator[M
 
 
 def node_table(header: Header, path: str) -> Iterator[MetadataError]:
-    """Nodes, rings and slots that the table of nodes gives away twice, or that do not exist."""
+    """Yield errors for duplicate nodes, rings or slots in the node table, and for unknown slots."""
     where = Where(path, header.area.header_offset_bytes(header.copy))
     slots = [node.bitmap_slot for node in header.nodes if node.bitmap_slot is not None]
     given = [f"node {node.node_uuid}" for node in header.nodes]

@@ -1,12 +1,11 @@
-"""The cluster area's header: whose area it is, how it is laid out, and the node table.
+"""Encoding and decoding of the cluster area's header: owner, layout and node table.
 
-The area stands between superblock and data (`layout.AreaLayout` has the offsets): two copies of
-the header written in turn, so that a torn write leaves the other one standing; the rings of
-commits (`rings`); the bitmap slots (`bitmap`). Everything is little endian, versioned,
-checksummed and in blocks of 4 KiB; FORMAT.md has the tables. Pure functions on bytes.
+The cluster area lies between the superblock and the data (see `layout.AreaLayout`). It holds two
+copies of the header, the commit rings and the bitmap slots. The copies are written alternately, so
+a torn write leaves the other copy intact. docs/internals/FORMAT.md has the byte layout.
 
-Which node's life has which bitmap slot is in the commits; the node table shows it as of the
-header's writing, for people and for a cold start.
+Only the commits decide which incarnation owns a bitmap slot. The node table is a copy of that
+assignment at the time of writing, for inspection and for cold starts.
 """
 
 from __future__ import annotations
@@ -46,10 +45,10 @@ _HEADER_NAMES: Final = (
     *("chunk_sectors", "covered_sectors"),
 )
 _HEADER: Final = struct.Struct("<8sHH4xQ16s16s16s64sHHIHHIQIQ")
-# node UUID, boot id, boot counter, voter index, bitmap slot, name
+# A node table entry holds node UUID, boot ID, boot counter, voter index, bitmap slot and name.
 _NODE: Final = struct.Struct("<16s16sIHH64s")
 _NODES_AT: Final = 256
-_HEADER_TAIL: Final = struct.Struct("<Q16s")  # generation again, digest
+_HEADER_TAIL: Final = struct.Struct("<Q16s")  # a second copy of the generation, then the checksum
 _HEADER_TAIL_AT: Final = HEADER_BYTES - _HEADER_TAIL.size
 
 _NO_LIFE: Final = UUID(int=0)
@@ -58,8 +57,11 @@ _BLANK_BYTES: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class NodeEntry:
-    """A node as the header's table shows it. `voter_index` None: a spectator; `bitmap_slot` None:
-    it has none; `boot_id` is the kernel's, and with `boot_counter` names the node's life."""
+    """One row of the header's node table.
+
+    `voter_index` is None for a spectator, and `bitmap_slot` is None for a node without a slot.
+    `boot_id` identifies the incarnation that owns the slot. The writer leaves `boot_counter` at 0.
+    """
 
     node_uuid: UUID
     name: str
@@ -71,7 +73,7 @@ class NodeEntry:
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """Whose area this is and how it is laid out. `generation` grows with each writing."""
+    """The owner and layout of a cluster area. `generation` increases with each header write."""
 
     cluster_uuid: UUID
     cluster_name: str
@@ -85,12 +87,12 @@ class Header:
 
     @property
     def copy(self) -> int:
-        """Which of the two copies this generation is written to."""
+        """The number (0 or 1) of the header copy that stores this generation."""
         return self.generation % layout.HEADER_COPIES
 
 
 def digest(*parts: bytes) -> bytes:
-    """SHA-256 of the parts in a row, cut to 16 bytes: the seal of headers and records."""
+    """Return the checksum of a header or record: the first 16 bytes of the parts' SHA-256."""
     total = hashlib.sha256()
     for part in parts:
         total.update(part)
@@ -111,9 +113,9 @@ def _text(raw: bytes) -> str:
 
 
 def encode_header(header: Header) -> bytes:
-    """The 4096 bytes of a header, for `header.area.header_offset_bytes(header.copy)`.
+    """Return the 4096 bytes to write at `header.area.header_offset_bytes(header.copy)`.
 
-    Raises TooLargeError for too many nodes, a too long name or a number out of range.
+    Raise `TooLargeError` for too many nodes, a name that is too long, or a number out of range.
     """
     if len(header.nodes) > MAX_NODES:
         raise TooLargeError(
@@ -160,9 +162,9 @@ def _encode_node(node: NodeEntry) -> bytes:
 
 
 def blank_area(header: Header) -> Iterator[tuple[int, bytes]]:
-    """The writes (byte offset, bytes) that make a new area, in order: all zero, header last.
+    """Yield the writes (byte offset, data) that create a cluster area: zeros, then the header.
 
-    What stood there before is gone when the header appears; a creation cut short leaves no area.
+    The header comes last, so an interrupted creation never makes old contents look like metadata.
     """
     area = header.area
     for offset in range(area.offset_bytes, area.end_bytes, _BLANK_BYTES):
@@ -171,9 +173,9 @@ def blank_area(header: Header) -> Iterator[tuple[int, bytes]]:
 
 
 def decode_header(raw: bytes, where: Where) -> Header:
-    """The header in `raw` (one copy, read at `where`).
+    """Decode one header copy, which was read at `where`.
 
-    Raises NoAreaError, UnsupportedError, TornError, BadChecksumError, TooSmallError.
+    Raise `NoAreaError`, `UnsupportedError`, `TornError`, `BadChecksumError` or `TooSmallError`.
     """
     if len(raw) < HEADER_BYTES:
         raise TooSmallError(
@@ -235,7 +237,7 @@ def _plausible(area: layout.AreaLayout) -> bool:
 
 
 def _check_seal(raw: bytes, where: Where, what: str) -> None:
-    """Digest and tail of a header; torn if head and tail are of different writes."""
+    """Verify a header's checksum. A bad header counts as torn if its two generations differ."""
     (head_generation,) = struct.unpack_from("<Q", raw, 16)
     tail_generation, stored = _HEADER_TAIL.unpack_from(raw, _HEADER_TAIL_AT)
     if stored == digest(raw[:-DIGEST_BYTES]):
@@ -264,7 +266,7 @@ def _decode_node(raw: bytes, number: int) -> NodeEntry:
 
 
 def has_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
-    """Whether one may be this member's. A torn or unreadable one may; nothing is verified."""
+    """Return whether a header copy is unreadable or names this member. Checksums are ignored."""
     ids = array.bytes, device.bytes
     own = (raw.startswith(HEADER_MAGIC) and all(one in raw[:512] for one in ids) for raw in copies)
     return any(own) or not all(copies)
@@ -273,11 +275,11 @@ def has_header_of(copies: Sequence[bytes], array: UUID, device: UUID) -> bool:
 def newest_header(
     copies: Sequence[bytes], path: str
 ) -> tuple[Header | None, tuple[MetadataError, ...]]:
-    """The copy with the highest generation and what is wrong with the others.
+    """Return the valid header with the highest generation, and the errors of the other copies.
 
-    copies: empty ones could not be read, which was said. No header and one NoAreaError if neither
-    copy was ever written. The second one comes with the second generation: from then on a place
-    without a header has lost it, perhaps the newer one.
+    An empty item of `copies` is skipped, because the caller has reported its read error. If no
+    copy was ever written, the result is None and one `NoAreaError`. Both copies exist from
+    generation 2 on, so a blank copy then counts as damage.
     """
     good: list[Header] = []
     bad: list[MetadataError] = []

@@ -1,7 +1,7 @@
-"""The per-node bitmaps of the kernel's md-cluster (`mdadm --bitmap=clustered`), read only.
+"""A reader for the per-node bitmaps of the kernel's md-cluster (`mdadm --bitmap=clustered`).
 
-They follow each other, each with its own head and padded to 4 KiB. Their event counts lag behind
-the superblock's, and md ignores them too (drivers/md/md-bitmap.c, md_bitmap_read_sb).
+The bitmaps are consecutive, each with its own header and padded to 4 KiB. Their event counts lag
+behind the superblock's, so the reader ignores them, as md does (md-bitmap.c, `md_bitmap_read_sb`).
 """
 
 from dataclasses import replace
@@ -34,7 +34,7 @@ def is_clustered(superblock: Superblock) -> bool:
 
 
 def dirty_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[int, int]] | None:
-    """The sectors [lo, hi) that any node has marked; None if everything has to be resynced."""
+    """Return the sector ranges [lo, hi) that any node marked dirty, or None for a full resync."""
     start = SUPER_OFFSET_BYTES + superblock.bitmap_offset * SECTOR
     if not SUPER_OFFSET_BYTES < start < NEAR_BYTES:
         return None
@@ -60,14 +60,15 @@ def dirty_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[in
             return None
         bits = bitmap.union((bits, raw[HEAD_BYTES:]))
     extents = list(bitmap.sector_extents(bits, covered, first.chunk_bytes // SECTOR))
-    # Adoption overwrites everything from NEAR_BYTES on before it copies the bits.
+    # Adoption overwrites everything from `NEAR_BYTES` on before it copies the bits, so dirty
+    # bitmaps that reach beyond that offset cannot be imported.
     return None if extents and end > NEAR_BYTES else extents
 
 
 def as_slot(
     extents: list[tuple[int, int]] | None, size_sectors: int, chunk_sectors: int, slot_bytes: int
 ) -> bytes:
-    """A bitmap slot of ours in which these extents (None: all sectors) are dirty."""
+    """Return an mdcluster bitmap slot with `extents` marked dirty. None marks all sectors."""
     bits = bytearray(slot_bytes)
     for lo, hi in [(0, size_sectors)] if extents is None else extents:
         chunks = bitmap.chunks_of(lo, min(hi, size_sectors), chunk_sectors)

@@ -1,9 +1,8 @@
-"""Reading and writing members: the only I/O of this package.
+"""Metadata reads and writes on a member, which is a block device or an image file.
 
-A member is a block device or an image file. Reads never open for writing and go past the page
-cache where the device allows it (another host may have written since). Writes are aligned,
-durable when they return (O_DSYNC), and each one is let through by a check of the caller: the
-write gate.
+Reads bypass the page cache where the device allows it, because another host may have written
+since the last read. Writes are aligned and are durable when they return (O_DSYNC). Each write
+first passes a check that the caller supplies, normally the write gate.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ BLKSSZGET: Final = 0x1268  # linux/fs.h, _IO(0x12, 104)
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 READ_ATTEMPTS: Final = 5
 READ_PAUSE_S: Final = 0.001
-"""Doubled after each attempt: a commit on a member takes a few milliseconds."""
+"""The base pause between read attempts. It doubles each time, since a commit takes a few ms."""
 
 KEPT_BUFFER_BYTES: Final = 64 * 1024
 
@@ -45,13 +44,13 @@ _per_thread = threading.local()
 
 _DIRECT_REFUSED: Final = (errno.EINVAL, errno.EOPNOTSUPP)
 REJECTED: Final = (errno.EREMOTEIO, errno.ENODATA, errno.ENOSPC, errno.EILSEQ, errno.EPERM)
-"""Errors that pass an error gate (`blk_path_error`), and EPERM from a read-only device. A
-reservation conflict is left out: it says more about this host than about the device."""
+"""The errors by which a device rejects a write: those that pass an error gate (`blk_path_error`),
+and EPERM from a read-only device. A reservation conflict is omitted, since it concerns the host."""
 
 
 def _open(path: str, flags: int) -> tuple[int, bool]:
-    """Descriptor, and whether it is O_DIRECT: first with it, then without (tmpfs has none)."""
-    flags |= os.O_CLOEXEC | os.O_NONBLOCK  # a FIFO named by mistake must not hang us
+    """Open with O_DIRECT if supported (not on tmpfs). Return the fd and whether it is direct."""
+    flags |= os.O_CLOEXEC | os.O_NONBLOCK  # Without O_NONBLOCK, opening a FIFO would hang.
     try:
         return os.open(path, flags | os.O_DIRECT), True
     except OSError as exc:
@@ -61,17 +60,20 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
 
 
 def _aligned(length_bytes: int) -> memoryview:
-    """A buffer for O_DIRECT, valid until this thread asks for the next. A small one is reused:
-    mapping it costs more than the I/O."""
+    """Return a buffer for O_DIRECT, which stays valid until this thread's next call.
+
+    Small buffers are reused, because mapping a buffer costs more than the I/O.
+    """
     if length_bytes > KEPT_BUFFER_BYTES:
         return memoryview(mmap.mmap(-1, length_bytes))
     if not hasattr(_per_thread, "buffer"):
-        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES, mmap.MAP_PRIVATE)  # not with a fork
+        # MAP_PRIVATE keeps a forked child from sharing the buffer.
+        _per_thread.buffer = mmap.mmap(-1, KEPT_BUFFER_BYTES, mmap.MAP_PRIVATE)
     return memoryview(_per_thread.buffer)[:length_bytes]
 
 
 def _size_bytes(fd: int) -> int:
-    """Size of a block device or regular file; OSError(EINVAL) for anything else."""
+    """Return the size of a block device or regular file. Raise `OSError` for other file types."""
     mode = os.fstat(fd).st_mode
     if stat.S_ISBLK(mode):
         (size,) = struct.unpack("=Q", fcntl.ioctl(fd, BLKGETSIZE64, bytes(8)))
@@ -88,7 +90,7 @@ def _refused(where: Where, action: str, exc: OSError) -> DeviceError:
         errno.EPERM: "run as root or as the owner of the device",
         errno.EIO: "the device or its path is failing; see the kernel log",
     }.get(exc.errno or 0, "")
-    if (action, exc.errno) == ("write", errno.EPERM):  # the kernel's word for read-only, once open
+    if (action, exc.errno) == ("write", errno.EPERM):  # A read-only device fails writes with EPERM.
         advice = "it is write-protected on this host (blockdev --getro)"
     rejected = exc.errno == errno.EROFS or (action == "write" and exc.errno in REJECTED)
     kind = WriteRejectedError if rejected else DeviceError
@@ -96,14 +98,12 @@ def _refused(where: Where, action: str, exc: OSError) -> DeviceError:
 
 
 class _Device:
-    """An open member, its size and how to close it."""
-
     def __init__(self, path: str, flags: int) -> None:
-        """Open `path`. Raises DeviceError."""
+        """Open `path`, or raise `DeviceError`."""
         self.path = path
         try:
             self._fd, self.direct = _open(path, flags)
-        except (OSError, ValueError) as exc:  # ValueError: a null byte in the path
+        except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
             raise _refused(Where(path), "open it", cause) from exc
         try:
@@ -113,7 +113,6 @@ class _Device:
             raise _refused(Where(path), "determine its size", exc) from exc
 
     def close(self) -> None:
-        """Close it; more than once does no harm."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
             os.close(fd)
@@ -131,7 +130,7 @@ class _Device:
 
 
 class DeviceReader(_Device):
-    """A member open for reading only."""
+    """A member device, opened read-only."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path, os.O_RDONLY)
@@ -139,7 +138,7 @@ class DeviceReader(_Device):
 
     @property
     def block_bytes(self) -> int:
-        """Its logical block size; 512 for a file. Raises DeviceError."""
+        """The device's logical block size, or 512 for a file. A failure raises `DeviceError`."""
         if not stat.S_ISBLK(os.fstat(self._fd).st_mode):
             return 512
         try:
@@ -148,10 +147,10 @@ class DeviceReader(_Device):
             raise _refused(Where(self.path), "determine its block size", exc) from exc
 
     def read(self, offset_bytes: int, length_bytes: int) -> bytes:
-        """Exactly these bytes as they are on the device now.
+        """Return exactly the requested bytes, read from the device and not from the page cache.
 
-        Raises TooSmallError beyond the end and DeviceError if the system refuses; ValueError for
-        more than READ_BYTES_MAX at once.
+        Raise `TooSmallError` beyond the end of the device, `DeviceError` if the read fails, and
+        `ValueError` for more than `READ_BYTES_MAX` bytes.
         """
         where = Where(self.path, offset_bytes)
         if offset_bytes < 0 or not 0 <= length_bytes <= READ_BYTES_MAX:
@@ -173,17 +172,17 @@ class DeviceReader(_Device):
         return piece
 
     def read_steady(self, read: Callable[[], T]) -> T:
-        """What `steadily` gives: no half of somebody's write. Raises its UnsteadyError."""
+        """Return the result of `read` once two runs read equal bytes, or raise `UnsteadyError`."""
         given, unsteady = self.steadily(read)
         if unsteady is not None:
             raise unsteady
         return given
 
     def steadily(self, read: Callable[[], T]) -> tuple[T, UnsteadyError | None]:
-        """What `read` gives once two runs of it in a row have read the same bytes.
+        """Repeat `read` until two consecutive runs read equal bytes, to exclude a concurrent write.
 
-        With an error if no two of READ_ATTEMPTS runs did; what it gave last comes along. Between
-        runs it waits, longer each time, so that one who writes may finish. Not for nesting.
+        Return the last result, together with an error if no two of `READ_ATTEMPTS` runs agreed.
+        The pause between runs grows, so that a writer can finish. Calls must not be nested.
         """
         given, last = self._hashed(read)
         for attempt in range(1, READ_ATTEMPTS):
@@ -217,7 +216,7 @@ class DeviceReader(_Device):
                 while len(parts) < length_bytes:
                     done = os.preadv(self._fd, [buffer], offset_bytes + len(parts))
                     parts += buffer[:done]
-                    if done % BLOCK or not done:  # the end of a file
+                    if done % BLOCK or not done:  # A short read means the end of an image file.
                         break
             except OSError as exc:
                 raise _refused(where, "read", exc) from exc
@@ -225,10 +224,10 @@ class DeviceReader(_Device):
 
 
 class DeviceWriter(_Device):
-    """A member open for metadata writes, each through the caller's check.
+    """A member device, opened for metadata writes.
 
-    `check` is called right before each system call that writes; it raises when the write may not
-    happen (the gate is shut, the lease ran out), and then nothing is written.
+    `check` is called immediately before each system call that writes. It prevents the write by
+    raising an exception, for example when the write gate is closed.
     """
 
     def __init__(self, path: str, check: Callable[[], None]) -> None:
@@ -236,17 +235,19 @@ class DeviceWriter(_Device):
         self._check = check
 
     def write(self, offset_bytes: int, data: bytes) -> None:
-        """Write whole blocks of 4 KiB at a multiple of 4 KiB; durable on return.
+        """Durably write whole 4 KiB blocks at a multiple of 4 KiB, or raise `ValueError`.
 
-        Raises whatever the check raises, TooSmallError beyond the end (a write never lengthens
-        an image file), DeviceError, ValueError if not aligned. After an error between the calls
-        of a long write, what was written of it stays: readers see a torn block.
+        Raise `TooSmallError` beyond the end (an image file never grows), and `DeviceError` if the
+        write fails. Exceptions of the check propagate. A long write can need several system calls,
+        so an exception can leave the data partly written.
         """
         self._write(offset_bytes, data, BLOCK)
 
     def write_sectors(self, offset_bytes: int, data: bytes) -> None:
-        """As `write`, in the device's own logical blocks: in the data area, the rest of a 4 KiB
-        block may belong to another host."""
+        """Write like `write`, but in units of the device's logical blocks.
+
+        In the data area, another host may be writing to the rest of a 4 KiB block.
+        """
         self._write(offset_bytes, data, 512)
 
     def _write(self, offset_bytes: int, data: bytes, unit_bytes: int) -> None:

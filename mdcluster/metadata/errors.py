@@ -1,7 +1,7 @@
-"""Everything that can be wrong with what is written on a member, as one tree of errors.
+"""Exceptions for unusable metadata on a member.
 
-Each error says what is wrong, on which device and at which byte, and what to do about it.
-The codecs raise nothing else for bad bytes, whatever the bytes are.
+Each error gives the device, the byte offset, the problem and advice. The decoders raise no other
+exception, whatever their input.
 """
 
 from __future__ import annotations
@@ -13,16 +13,15 @@ from mdcluster.errors import MdclusterError
 
 @dataclass(frozen=True, slots=True)
 class Where:
-    """A place on a device, for the text of an error; `path` is a name only, nothing is opened.
+    """The device and byte offset that an error message refers to. `path` is never opened.
 
-    Without an offset the whole device is meant, or a value that is on no device yet.
+    An offset of None stands for the whole device, or for a value that is not on a device yet.
     """
 
     path: str
     offset_bytes: int | None = None
 
     def plus(self, delta_bytes: int) -> Where:
-        """The place `delta_bytes` further on."""
         return Where(self.path, (self.offset_bytes or 0) + delta_bytes)
 
     def __str__(self) -> str:
@@ -32,7 +31,7 @@ class Where:
 
 
 class MetadataError(MdclusterError):
-    """Something on a device cannot be used; `kind` is a stable word for programs."""
+    """The base class of metadata errors. `kind` is a stable identifier for scripts."""
 
     kind = "metadata"
 
@@ -44,7 +43,7 @@ class MetadataError(MdclusterError):
         self.advice = advice
 
     def as_dict(self) -> dict[str, str | int | None]:
-        """For `--json`: kind, device, byte offset, what, advice."""
+        """Return the error in the form that `--json` prints."""
         return {
             "kind": self.kind,
             "device": self.where.path,
@@ -55,91 +54,91 @@ class MetadataError(MdclusterError):
 
 
 class NotFoundError(MetadataError):
-    """What was looked for is not there at all."""
+    """The expected metadata structure is absent."""
 
     kind = "not-found"
 
 
 class NoSuperblockError(NotFoundError):
-    """No md superblock of version 1.2 at its place."""
+    """The device has no version 1.2 md superblock."""
 
     kind = "no-superblock"
 
 
 class NoAreaError(NotFoundError):
-    """No header of a cluster area at its place."""
+    """The device has no cluster area header."""
 
     kind = "no-area"
 
 
 class DamagedError(MetadataError):
-    """Written by md or by us, but not as it was meant."""
+    """Metadata that md or mdcluster wrote is corrupt."""
 
     kind = "damaged"
 
 
 class BadChecksumError(DamagedError):
-    """The bytes are not those the checksum was made of."""
+    """A block does not match its checksum."""
 
     kind = "bad-checksum"
 
 
 class TornError(DamagedError):
-    """Head and tail come from different writes: a write was cut short or is under way."""
+    """A block's start and end come from different writes: a write was interrupted or is running."""
 
     kind = "torn"
 
 
 class MisplacedError(DamagedError):
-    """A valid block that does not belong where it stands."""
+    """A block is valid, but is stored at the wrong location."""
 
     kind = "misplaced"
 
 
 class OverlapError(DamagedError):
-    """Two things have the same place on the device, or one reaches beyond its end."""
+    """Two structures overlap on the device, or a structure extends beyond the device's end."""
 
     kind = "overlap"
 
 
 class ForkedError(DamagedError):
-    """Two histories of one array: halves that were used apart, or two states of one commit."""
+    """An array has diverged: its halves were used separately, or one commit has two states."""
 
     kind = "forked"
 
 
 class UnfinishedError(MetadataError):
-    """Something was begun and cut short; whoever goes on with it finishes it."""
+    """A metadata update, such as an adoption, was interrupted and can still be completed."""
 
     kind = "unfinished"
 
 
 class ForeignError(MetadataError):
-    """Valid, but of another cluster, another array or another device."""
+    """The metadata is valid, but belongs to another cluster, array or device."""
 
     kind = "foreign"
 
 
 class StaleError(MetadataError):
-    """Valid, but older than what other members say."""
+    """The metadata is valid, but is older than the metadata on other members."""
 
     kind = "stale"
 
 
 class UnsupportedError(MetadataError):
-    """Valid perhaps, but of a version, level or shape that is not handled here."""
+    """The metadata has a version, RAID level or layout that mdcluster does not support."""
 
     kind = "unsupported"
 
 
 class TooSmallError(MetadataError):
-    """A device or an area has not the room that is needed; the text says how much is."""
+    """A device or area is too small. The message gives the required size."""
 
     kind = "too-small"
 
 
 class TooLargeError(MetadataError):
-    """A value does not fit its place on disk; the text says how much does."""
+    """A value does not fit into its on-disk field. The message gives the limit."""
 
     kind = "too-large"
 
@@ -151,14 +150,14 @@ class DeviceError(MetadataError):
 
 
 class WriteRejectedError(DeviceError):
-    """The device has answered a write with an error that is no path error."""
+    """The device itself rejected a write, so the cause is not a path failure."""
 
 
 class UnsteadyError(MetadataError):
-    """No two reads in a row were equal: somebody writes there all the time."""
+    """No two consecutive reads were equal, because the metadata is being rewritten constantly."""
 
     kind = "unsteady"
 
 
 class NewerFormatError(UnsupportedError):
-    """Intact, and written by a later release: it must not be repaired as if it were damaged."""
+    """A later release wrote this metadata. It is intact, and must not be repaired as damage."""

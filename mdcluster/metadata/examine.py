@@ -1,8 +1,8 @@
-"""A superblock in words: `mdadm --examine`, `--examine --export`, and a dictionary for JSON.
+"""Superblock formatting for `--examine`, `--examine --export` and `--json`.
 
-Text agrees byte for byte with mdadm 4.2 (super1.c examine_super1, export_examine_super1,
-getinfo_super1; util.c human_size) for superblocks we write; a test compares them. A name with
-unprintable characters is the exception: mdadm sends them to the terminal, here they are escaped.
+For superblocks that mdcluster writes, the text equals mdadm 4.2's byte for byte (super1.c:
+`examine_super1`, `export_examine_super1`, `getinfo_super1`; util.c: `human_size`). The only
+exception is that unprintable characters in a name are escaped, while mdadm prints them raw.
 """
 
 from __future__ import annotations
@@ -49,17 +49,17 @@ _RAID6_LAYOUTS: Final = _PARITY_LAYOUTS | {
 }
 _RAID0_LAYOUTS: Final = {1: "original", 2: "alternate", 0: "dangerous"}
 _SECONDS_MASK: Final = (1 << 40) - 1
-_MD_RESERVED_SECTORS: Final = (32 + 4) * 2  # what the kernel keeps after the superblock
+_MD_RESERVED_SECTORS: Final = (32 + 4) * 2  # the space that md reserves at the superblock
 _U64: Final = (1 << 64) - 1
 
 
 def level_name(level: int) -> str | None:
-    """mdadm's word for a level, None for one it does not know."""
+    """Return mdadm's name for a RAID level, or None for an unknown level."""
     return _LEVELS.get(level)
 
 
 def array_size_bytes(superblock: Superblock) -> int | None:
-    """The array's size in bytes, None for levels mdadm prints none for."""
+    """Return the array's size, or None for a RAID level whose size mdadm does not print."""
     disks = superblock.raid_disks
     near, far = superblock.layout & 255, superblock.layout >> 8 & 255
     data, copies = {
@@ -75,7 +75,7 @@ def array_size_bytes(superblock: Superblock) -> int | None:
 
 
 def _date(stamp: int) -> str:
-    """C's ctime() of the seconds in an md time stamp, cut to 24 characters as mdadm does."""
+    """Format an md timestamp as mdadm does, with the first 24 characters of `ctime()`."""
     try:
         return time.ctime(stamp & _SECONDS_MASK)[:24]
     except (OverflowError, ValueError, OSError):
@@ -91,7 +91,7 @@ def _raid10_layout(layout: int) -> str:
 
 
 def layout_name(level: int, layout: int) -> str | None:
-    """mdadm's word for a layout, None for levels that have none."""
+    """Return mdadm's name for a layout, or None for a RAID level without layouts."""
     if level == 10:
         return _raid10_layout(layout).strip()
     names = {5: _RAID5_LAYOUTS, 6: _RAID6_LAYOUTS}.get(level)
@@ -99,9 +99,10 @@ def layout_name(level: int, layout: int) -> str | None:
 
 
 def unused_space_sectors(superblock: Superblock, device_sectors: int) -> tuple[int, int] | None:
-    """Free sectors before and after the data; None where mdadm prints none (getinfo_super1).
+    """Return the free sectors before and after the data, or None if mdadm prints no such line.
 
-    The space of an internal bitmap is taken as its offset only: its size is in a block of its own.
+    This follows `getinfo_super1`, but ignores the size of an internal bitmap, which is not stored
+    in the superblock.
     """
     used = superblock.data_size_sectors if superblock.level <= 0 else superblock.size_sectors
     start, data = superblock.super_offset_sectors, superblock.data_offset_sectors
@@ -120,7 +121,7 @@ def unused_space_sectors(superblock: Superblock, device_sectors: int) -> tuple[i
 
 
 def array_state(superblock: Superblock) -> str:
-    """One letter for each role: A active, `.` missing, R replacing, ? inconsistent."""
+    """Return one letter per role: `A` active, `.` missing, `R` replacing, `?` inconsistent."""
     count = Counter(superblock.dev_roles)
     letters = {0: ".", 1: "A", 2: "R" if superblock.level != 0 else "?"}
     shrinking = superblock.feature_map & sb.FEATURE_RESHAPE and superblock.delta_disks < 0
@@ -130,7 +131,7 @@ def array_state(superblock: Superblock) -> str:
 
 
 def device_role(superblock: Superblock) -> str:
-    """`Active device 0`, `spare`, ... A faulty member is a spare to mdadm."""
+    """Return mdadm's "Device Role" text. mdadm shows a faulty member as `spare`."""
     role = superblock.role
     if role >= sb.ROLE_FAULTY:
         return "spare"
@@ -147,11 +148,11 @@ def examine_text(
     stored_checksum: int | None = None,
     md_cluster: str = "",
 ) -> str:
-    """What `mdadm --examine` prints below the line with the device's name, ending in a newline.
+    """Return the text that `mdadm --examine` prints below the device name, with a final newline.
 
-    `homehost` adds `(local to host ...)` after a name that starts with it. `stored_checksum`:
-    what stands there, of a superblock with a wrong one. `md_cluster`: whose the bitmaps of a member
-    of md's own cluster are.
+    An array name that starts with `homehost` gets the suffix `(local to host ...)`.
+    `stored_checksum` is the on-disk checksum of a superblock that fails verification. `md_cluster`
+    is the cluster name from the bitmap of an md-cluster member.
     """
     blocks = (
         _identity(superblock, homehost, md_cluster),
@@ -189,7 +190,7 @@ def _identity(superblock: Superblock, homehost: str, md_cluster: str) -> Iterato
 def _sizes(superblock: Superblock, device_sectors: int) -> Iterator[str]:
     data, used = superblock.data_size_sectors, superblock.size_sectors
     yield _line("Avail Dev Size", f"{data} sectors{human_size(data << 9)}")
-    if superblock.level != 0:  # mdadm compares unsigned: negative levels count here
+    if superblock.level != 0:  # mdadm's test is unsigned, so negative levels pass it too.
         size = array_size_bytes(superblock)
         if size is not None:
             yield _line("Array Size", f"{size >> 10} KiB{human_size(size)}")
@@ -284,7 +285,7 @@ def _roles(superblock: Superblock) -> Iterator[str]:
 
 
 def export_text(superblock: Superblock) -> str:
-    """What `mdadm --examine --export` prints: KEY=value lines."""
+    """Return the KEY=value lines that `mdadm --examine --export` prints."""
     name = superblock.set_name.split("\n")[0]
     size = array_size_bytes(superblock)
     pairs = [
@@ -303,7 +304,7 @@ def export_text(superblock: Superblock) -> str:
 
 
 def as_dict(superblock: Superblock) -> dict[str, object]:
-    """The superblock for `--json`: md's own numbers, and mdadm's words for them."""
+    """Return the superblock for `--json`, with md's raw values and mdadm's names for them."""
     recovering = superblock.feature_map & sb.FEATURE_RECOVERY
     used = [role for role in superblock.dev_roles if role != sb.ROLE_SPARE]
     return {

@@ -1,8 +1,8 @@
-"""Where everything stands on a member. Pure arithmetic.
+"""Offsets and sizes of the cluster area and the data on a member.
 
-The sizes are those `mdadm --create` would choose (mdadm super1.c validate_geometry1 and
-choose_bm_space, Create.c), except that the data starts late enough for the cluster area and that
-no bad block log is made. docs/internals/FORMAT.md has the table.
+The sizes match those of `mdadm --create` (`validate_geometry1` and `choose_bm_space` in super1.c;
+Create.c), except that the data starts after the cluster area and there is no bad block log.
+docs/internals/FORMAT.md has a table of examples.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from mdcluster.metadata.superblock import (
 )
 
 AREA_OFFSET_BYTES: Final = 256 * 1024
-"""Always here, so that it is found without a superblock. Before it is room for the internal
-bitmap (up to 128 KiB) and the bad block log that stock mdadm puts after the superblock."""
+"""The cluster area has a fixed offset, so that it can be found without a superblock. The space
+before the area holds mdadm's internal bitmap (up to 128 KiB) and bad block log."""
 
 HEADER_BYTES: Final = BLOCK
 HEADER_COPIES: Final = 2
@@ -31,8 +31,8 @@ RING_BYTES: Final = RECORD_BYTES * LANES * LANE_RECORDS
 MAX_NODES: Final = 32
 
 PROFILES: Final = ((32, 64), (16, 32), (8, 16), (4, 8))
-"""(rings, bitmap slots), the largest first: a fresh array has the first, an adopted one the first
-that fits between superblock and data. Two slots for each node: its life and the one before."""
+"""The possible (rings, bitmap slots) of a cluster area, largest first. A new array gets the first
+pair, and an adopted array the first that fits. A node needs slots for two incarnations."""
 
 MIB_SECTORS: Final = 2048
 RAID1_ROUND_SECTORS: Final = 128  # mdadm Create.c rounds the size of a raid1 to 64 KiB
@@ -43,7 +43,7 @@ LEVELS: Final = (1, 10)
 
 @dataclass(frozen=True, slots=True)
 class AreaLayout:
-    """The cluster area of one member: byte offsets from the start of the device."""
+    """The layout of a member's cluster area. Offsets count from the start of the device."""
 
     offset_bytes: int
     ring_count: int
@@ -52,7 +52,6 @@ class AreaLayout:
 
     @property
     def size_bytes(self) -> int:
-        """From the first header copy to the end of the last slot."""
         return (
             HEADER_COPIES * HEADER_BYTES
             + self.ring_count * RING_BYTES
@@ -61,25 +60,24 @@ class AreaLayout:
 
     @property
     def end_bytes(self) -> int:
-        """The first byte after the area."""
         return self.offset_bytes + self.size_bytes
 
     @property
     def data_start_sectors(self) -> int:
-        """The first whole MiB after the area: the data of a fresh array begins there or later."""
+        """The earliest data offset of a new array: the end of the area, rounded up to 1 MiB."""
         return -(-self.end_bytes // (MIB_SECTORS * SECTOR)) * MIB_SECTORS
 
     def header_offset_bytes(self, copy: int) -> int:
-        """Header copy 0 or 1. IndexError otherwise."""
+        """Return the offset of header copy 0 or 1. Raise `IndexError` for any other number."""
         return self.offset_bytes + HEADER_BYTES * _within(copy, HEADER_COPIES, "header copy")
 
     def ring_offset_bytes(self, voter_index: int) -> int:
-        """The ring of a voter. IndexError for one the area has no ring for."""
+        """Return the offset of a voter's ring. Raise `IndexError` if the area has no such ring."""
         index = _within(voter_index, self.ring_count, "ring")
         return self.offset_bytes + HEADER_COPIES * HEADER_BYTES + index * RING_BYTES
 
     def slot_offset_bytes(self, slot: int) -> int:
-        """A bitmap slot (its first bit). IndexError for one that does not exist."""
+        """Return the offset of a bitmap slot. Raise `IndexError` if the area has no such slot."""
         index = _within(slot, self.slot_count, "bitmap slot")
         rings_end = self.offset_bytes + HEADER_COPIES * HEADER_BYTES + self.ring_count * RING_BYTES
         return rings_end + index * self.slot_bytes
@@ -87,7 +85,7 @@ class AreaLayout:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """One member of a fresh array."""
+    """The layout of one member of a new array."""
 
     area: AreaLayout
     data_offset_sectors: int
@@ -102,7 +100,7 @@ def _within(index: int, bound: int, what: str) -> int:
 
 
 def array_size_sectors(level: int, layout: int, raid_disks: int, size_sectors: int) -> int:
-    """The size of a raid1 or raid10 array over components of `size_sectors`."""
+    """Return the size of a raid1 or raid10 array that uses `size_sectors` of each member."""
     if level == 1:
         return size_sectors
     copies = (layout & 255) * (layout >> 8 & 255)
@@ -110,14 +108,16 @@ def array_size_sectors(level: int, layout: int, raid_disks: int, size_sectors: i
 
 
 def component_sectors(room_sectors: int, chunk_sectors: int) -> int:
-    """What a member uses of this room for data, as mdadm rounds it: 0 if none is left."""
+    """Round the available space down to a component size, as mdadm does. The result may be 0."""
     rounding = chunk_sectors or RAID1_ROUND_SECTORS
     return max(room_sectors, 0) // rounding * rounding
 
 
 def covered_sectors(superblock: Superblock) -> int:
-    """What the bits of the array's bitmaps cover: md's resync size, that of a member (raid10: the
-    whole array, in whole chunks)."""
+    """Return the number of sectors that the array's bitmaps cover, which is md's resync size.
+
+    For raid1 this is the component size. For raid10 it is the array size in whole chunks.
+    """
     size = superblock.size_sectors
     if superblock.level != 10:
         return size
@@ -126,10 +126,7 @@ def covered_sectors(superblock: Superblock) -> int:
 
 
 def area_with(slot_count: int, slot_bytes: int) -> AreaLayout:
-    """The area with this number of bitmap slots (PROFILES), each of this length.
-
-    UnsupportedError for a number that no area has.
-    """
+    """Return the area layout for `slot_count`. Raise `UnsupportedError` if `PROFILES` has none."""
     for rings, slots in PROFILES:
         if slots == slot_count:
             return AreaLayout(AREA_OFFSET_BYTES, rings, slots, slot_bytes)
@@ -137,11 +134,10 @@ def area_with(slot_count: int, slot_bytes: int) -> AreaLayout:
 
 
 def plan_area(data_start_bytes: int, covered_sectors: int, where: Where) -> tuple[AreaLayout, int]:
-    """The area of an array that is taken in, and its bitmap chunk in sectors.
+    """Return the area layout and the bitmap chunk size (in sectors) for an array to be adopted.
 
-    The area with the most rings that fits before the data, if need be with a coarser bitmap. Its
-    chunk is at most the one with which a slot is a single block. TooSmallError with the room
-    there is and the least that is needed.
+    Choose the area with the most rings that fits before the data. If necessary, coarsen the bitmap
+    until a slot is a single block. Raise `TooSmallError` if no area fits.
     """
     least = AreaLayout(AREA_OFFSET_BYTES, *PROFILES[-1], BLOCK)
     for _, slots in PROFILES:
@@ -162,10 +158,10 @@ def plan_area(data_start_bytes: int, covered_sectors: int, where: Where) -> tupl
 
 
 def mdadm_data_offset_sectors(device_sectors: int, chunk_sectors: int) -> int:
-    """Where `mdadm --create` (4.2, metadata 1.2) would start the data of a device.
+    """Return the data offset that `mdadm --create` would choose (mdadm 4.2, metadata 1.2).
 
-    12 KiB, the bitmap space and 0.1 % of head room (at most 128 MiB, at least two chunks),
-    rounded up to 1 MiB.
+    The offset is the sum of 12 KiB, the bitmap space and 0.1 % of headroom (at least two chunks,
+    at most 128 MiB), rounded up to 1 MiB.
     """
     headroom = 128 * 1024 * 2
     while headroom << 10 > device_sectors and (
@@ -177,7 +173,7 @@ def mdadm_data_offset_sectors(device_sectors: int, chunk_sectors: int) -> int:
 
 
 def _bitmap_space_sectors(device_sectors: int) -> int:
-    """mdadm's choose_bm_space: what it leaves for an internal bitmap."""
+    """Return the space that mdadm reserves for an internal bitmap (its `choose_bm_space`)."""
     if device_sectors < 128:
         return 0
     if device_sectors - 128 >= 200 * 1024 * 1024 * 2:
@@ -194,9 +190,9 @@ def plan_layout(
     name: str = "member",
     bitmap_chunk_sectors: int | None = None,
 ) -> Layout:
-    """The layout of a device in a fresh array whose smallest member it is.
+    """Return the member layout of a new array whose smallest device has `device_size_bytes`.
 
-    Raises TooSmallError, which says how many bytes the device must have.
+    Raise `TooSmallError`, with the required size, if the device has no room for data.
     """
     chunk = chunk_sectors if level == 10 else 0
     device_sectors = device_size_bytes // SECTOR

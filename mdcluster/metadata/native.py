@@ -1,8 +1,8 @@
-"""What stock md keeps beside its superblock: the internal bitmap and the bad block log.
+"""Readers for plain md's internal bitmap and bad block log, used to adopt or inspect an array.
 
-Read before a plain array is taken in, never written. Sources: linux drivers/md/md-bitmap.h
-(bitmap_super_s) and md-bitmap.c (md_bitmap_read_sb, md_bitmap_init_from_disk), md.c
-(super_1_load for the bad block log); mdadm bitmap.h.
+The references are Linux's drivers/md/md-bitmap.h (`bitmap_super_s`), md-bitmap.c
+(`md_bitmap_read_sb`, `md_bitmap_init_from_disk`) and md.c (`super_1_load`, for the bad block log),
+and mdadm's bitmap.h.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ from mdcluster.metadata.superblock import (
 )
 
 NEAR_BYTES: Final = layout.AREA_OFFSET_BYTES - 4096
-"""What stock md keeps may reach up to the nonce block, no further."""
+"""The offset of the nonce block. Plain md's bitmap and bad block log must end before it."""
 
 FEATURE_CLUSTERED: Final = 0x100
 BITMAP_MAGIC: Final = 0x6D746962
 BITMAP_VERSIONS: Final = (3, 4)
 BITMAP_CLUSTERED: Final = 5
 _BITMAP: Final = struct.Struct("<II16sQQQIIIIII64s")
-_BITMAP_BAD: Final = 2 | 4  # BITMAP_STALE, BITMAP_WRITE_ERROR
+_BITMAP_BAD: Final = 2 | 4  # md's state flags BITMAP_STALE and BITMAP_WRITE_ERROR
 _BITMAP_BYTES_MAX: Final = NEAR_BYTES
 
 _LOG_SECTORS_MAX: Final = 100
-"""mdadm takes a longer one for none; md refuses the array."""
+"""The largest bad block log. mdadm ignores a larger log, and md refuses the array."""
 _LOG_END: Final = (1 << 64) - 1
 _LOG_COUNT_MASK: Final = 0x3FF
 
@@ -58,9 +58,9 @@ _NAMES: Final = (
 
 @dataclass(frozen=True, slots=True)
 class BitmapHead:
-    """The head of a bitmap (bitmap_super_s), its fields in order and with their units.
+    """The header of an md bitmap (`bitmap_super_s`), with its fields in on-disk order.
 
-    nodes: of a bitmap of md's own cluster, with one bitmap after the other; 0 otherwise.
+    `nodes` is the number of consecutive per-node bitmaps under md-cluster, and 0 otherwise.
     """
 
     magic: int
@@ -79,43 +79,49 @@ class BitmapHead:
 
     @property
     def plausible(self) -> bool:
-        """Whether a bitmap of this machine's kind stands there, whatever array it is of."""
+        """Whether the magic number, version and chunk size are valid. The UUID is not checked."""
         power = self.chunk_bytes >= SECTOR and not self.chunk_bytes & (self.chunk_bytes - 1)
         known = (*BITMAP_VERSIONS, BITMAP_CLUSTERED)
         return self.magic == BITMAP_MAGIC and self.version in known and power
 
     @property
     def chunks(self) -> int:
-        """How many bits follow the head; 0 where no chunk size is given."""
+        """The number of bits that follow the header, or 0 if the chunk size is 0."""
         return -(-(self.sync_size_sectors << 9) // self.chunk_bytes) if self.chunk_bytes else 0
 
 
 def decode_bitmap_head(raw: bytes) -> BitmapHead:
-    """The first HEAD_BYTES of a bitmap as numbers; nothing is checked."""
+    """Decode the first `HEAD_BYTES` bytes of a bitmap without validating them."""
     return BitmapHead(*_BITMAP.unpack_from(raw))
 
 
 def encode_bitmap_head(head: BitmapHead) -> bytes:
-    """HEAD_BYTES, as md reads them."""
     return _BITMAP.pack(*astuple(head)).ljust(HEAD_BYTES, b"\0")
 
 
 @dataclass(frozen=True, slots=True)
 class Beside:
-    """dirty: the bitmap says, or cannot rule out, that copies differ. bad_blocks: extents."""
+    """A summary of a plain member's internal bitmap and bad block log.
+
+    `dirty` means that the mirrors may differ. `bad_blocks` counts the extents in the log.
+    """
 
     dirty: bool = False
     bad_blocks: int = 0
 
 
 def check_features(superblock: Superblock, path: str, *, guarded: bool = False) -> None:
-    """UnsupportedError for what an adopted array cannot have. guarded: it may have the bit."""
-    if superblock.pad0 or any(superblock.pad3[4:]):  # as for the kernel (md.c, super_1_load)
+    """Raise `UnsupportedError` if the array has a feature that prevents its adoption.
+
+    `guarded` also accepts an array that has another cluster's guard bit.
+    """
+    # The kernel also refuses non-zero padding (md.c, `super_1_load`).
+    if superblock.pad0 or any(superblock.pad3[4:]):
         raise UnsupportedError(Where(path), "the array uses a feature of a newer md")
     known = FEATURE_BITMAP | FEATURE_BAD_BLOCKS
     if superblock.feature_map & FEATURE_BITMAP:
         known |= FEATURE_CLUSTERED
-    if guarded and superblock.guarded:  # no mdadm could let a recovery finish
+    if guarded and superblock.guarded:  # mdadm cannot finish a recovery of a guarded array.
         known |= GUARD_BIT | FEATURE_RECOVERY | FEATURE_REPLACEMENT
     rest = superblock.feature_map & ~known
     if not rest:
@@ -125,8 +131,11 @@ def check_features(superblock: Superblock, path: str, *, guarded: bool = False) 
 
 
 def read_beside(device: DeviceReader, superblock: Superblock) -> Beside:
-    """Bitmap and log of one member. UnsupportedError if one lies where our area would be, or if
-    the array has larger blocks than its member: a partition table in it would not be found."""
+    """Read a plain member's internal bitmap and bad block log.
+
+    Raise `UnsupportedError` if either overlaps the future cluster area. Also raise it if the array
+    has larger blocks than the member, since adoption would make a partition table unreadable.
+    """
     if superblock.block_bytes > device.block_bytes:
         raise UnsupportedError(
             Where(device.path),
@@ -160,7 +169,7 @@ def _bitmap_dirty(device: DeviceReader, superblock: Superblock) -> bool:
     if not head.plausible or head.version not in BITMAP_VERSIONS:
         return True
     if head.uuid != superblock.set_uuid.bytes or head.events < superblock.events:
-        return True  # md would not trust it either, and resync all
+        return True  # md also distrusts a foreign or outdated bitmap, and resyncs everything.
     bits, length = head.chunks, -(-head.chunks // 8)
     if head.state & _BITMAP_BAD or length > _BITMAP_BYTES_MAX:
         return True
@@ -177,7 +186,7 @@ def _bad_blocks(device: DeviceReader, superblock: Superblock) -> int:
 
 
 def bad_extents(device: DeviceReader, superblock: Superblock) -> list[tuple[int, int]] | None:
-    """(sector, sectors) of each entry in the bad block log; None if the member has no log."""
+    """Return (first sector, length) of each bad block log entry, or None if there is no log."""
     sectors = superblock.bblog_size_sectors
     if not 0 < sectors <= _LOG_SECTORS_MAX or not superblock.bblog_offset_sectors:
         return None

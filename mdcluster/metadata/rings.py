@@ -1,9 +1,9 @@
-"""Rings of commits: what each voter last committed, kept on every member.
+"""Commit rings, in which every member keeps the latest commits of each voter.
 
-One ring for each voter, written by that voter alone: two lanes of four records, one lane for
-commits of the cluster and one for those of the array, so that many commits of one never push out
-the last of the other. Record `index` of a lane stands at place `index % 4`. Rings help a cold
-start and a reader, never a quorum. Pure functions on bytes; FORMAT.md has the tables.
+Each voter writes only to its own ring, although surplus voters share the last ring. A ring has two
+lanes of four records, for cluster commits and for array commits, so that neither kind can evict the
+other. Record `index` is stored at position `index % 4` of its lane. Rings serve cold starts and
+inspection, and never count towards a quorum. docs/internals/FORMAT.md has the byte layout.
 """
 
 from __future__ import annotations
@@ -38,22 +38,21 @@ RECORD_MAGIC: Final = b"MDCLCMIT"
 Lane = Literal["cluster", "array"]
 LANE_NAMES: Final[tuple[Lane, ...]] = ("cluster", "array")
 
-# magic, version, lane, voter index, payload bytes, cluster UUID, array UUID, node UUID,
-# term, seq, index
+# A record header holds magic, version, lane, voter index, payload length, cluster UUID,
+# array UUID, node UUID, term, seq and index.
 _RECORD: Final = struct.Struct("<8sHHH2xI4x16s16s16sQQQ")
 _RECORD_DIGEST_AT: Final = 96
 _PAYLOAD_AT: Final = 128
-_RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # the index again
+_RECORD_TAIL_AT: Final = RECORD_BYTES - 8  # A record ends with a copy of its index.
 PAYLOAD_BYTES_MAX: Final = _RECORD_TAIL_AT - _PAYLOAD_AT
 _ADVICE: Final = "earlier commits are valid; if this one was committed, other voters have it"
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One commit in a ring: the whole new state of the array, or of the cluster.
+    """One commit in a ring, with the whole new state of the array or the cluster as `payload`.
 
-    `payload` is opaque here, at most PAYLOAD_BYTES_MAX bytes. `index` counts the records of this
-    voter's lane from 0 on and never goes back.
+    `index` numbers the records of the voter's lane, starts at 0 and never decreases.
     """
 
     cluster_uuid: UUID
@@ -68,48 +67,41 @@ class Record:
 
     @property
     def key(self) -> str:
-        """What the state is of: `cluster`, or the array's UUID."""
+        """The key of the replicated entry that the record stores: `cluster`, or an array UUID."""
         return "cluster" if self.lane == "cluster" else str(self.array_uuid)
 
     @property
     def at(self) -> tuple[int, int]:
-        """(term, seq), by which commits of one key are ordered."""
+        """The commit version (term, seq), which orders the commits of one entry."""
         return self.term, self.seq
 
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """What one voter's ring holds: good records by lane and index, and what is wrong with others.
-
-    An empty place is neither.
-    """
+    """One voter's decoded ring: valid records, sorted by lane and index, and the errors found."""
 
     voter_index: int
     records: tuple[Record, ...]
     problems: tuple[MetadataError, ...]
 
     def records_of(self, lane: Lane) -> tuple[Record, ...]:
-        """The good records of a lane, in rising order of their index."""
+        """Return the valid records of a lane, in ascending order of `index`."""
         return tuple(record for record in self.records if record.lane == lane)
 
     def newest(self, lane: Lane) -> Record | None:
-        """The last good record of a lane."""
         return max(self.records_of(lane), key=lambda record: record.index, default=None)
 
     def next_index(self, lane: Lane) -> int:
-        """The index the voter's next record of this lane must have.
+        """Return the index for the voter's next record in this lane.
 
-        A torn record's place is written over again: it was never acknowledged from here.
+        That record overwrites a torn record, which is safe because its write never completed.
         """
         last = self.newest(lane)
         return 0 if last is None else last.index + 1
 
 
 def encode_record(record: Record) -> bytes:
-    """The RECORD_BYTES of one commit.
-
-    Raises TooLargeError for a payload above PAYLOAD_BYTES_MAX or a number out of range.
-    """
+    """Encode a record. Raise `TooLargeError` for an oversized payload or a number out of range."""
     if len(record.payload) > PAYLOAD_BYTES_MAX:
         raise TooLargeError(
             Where("ring"),
@@ -139,10 +131,10 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_record(raw: bytes, where: Where) -> Record:
-    """The commit in `raw` (RECORD_BYTES, read at `where`).
+    """Decode one record, which was read at `where`.
 
-    Raises NotFoundError (an empty place), TornError, BadChecksumError, DamagedError,
-    UnsupportedError, TooSmallError.
+    Raise `NotFoundError` for an empty position, and `TornError`, `BadChecksumError`,
+    `DamagedError`, `UnsupportedError` or `TooSmallError` for an unusable record.
     """
     if len(raw) < RECORD_BYTES:
         raise TooSmallError(
@@ -151,7 +143,7 @@ def decode_record(raw: bytes, where: Where) -> Record:
             f"{RECORD_BYTES} bytes are needed",
         )
     raw = raw[:RECORD_BYTES]
-    if raw == bytes(len(raw)):  # most places are empty, and any() is slow on 16 KiB
+    if raw == bytes(len(raw)):  # Most positions are empty, and `any()` is slow on 16 KiB.
         raise NotFoundError(where, "no commit was written here")
     if raw[:8] != RECORD_MAGIC:
         raise DamagedError(where, "neither a commit record nor empty", _ADVICE)
@@ -196,16 +188,16 @@ def _check_record_seal(raw: bytes, where: Where) -> None:
 
 
 def record_offset_bytes(area: layout.AreaLayout, voter_index: int, lane: Lane, index: int) -> int:
-    """Where on the device a record goes. IndexError for a voter the area has no ring for."""
+    """Return a record's offset on the device. Raise `IndexError` if the voter has no ring."""
     place = LANE_NAMES.index(lane) * LANE_RECORDS + index % LANE_RECORDS
     return area.ring_offset_bytes(voter_index) + place * RECORD_BYTES
 
 
 def decode_ring(raw: bytes, voter_index: int, header: Header, path: str) -> Ring:
-    """One voter's ring (RING_BYTES, or what of it could be read), under its area's header.
+    """Decode one voter's ring. `raw` may be incomplete, and `header` is the cluster area's header.
 
-    Nothing is raised: what is torn, damaged, misplaced, foreign or out of order is a problem of
-    the ring, and only records that are none of these are given.
+    Torn, damaged, misplaced and foreign records are left out and reported in `Ring.problems`.
+    Records whose commit versions decrease are reported too, but are kept.
     """
     start = header.area.ring_offset_bytes(voter_index)
     found: list[tuple[Where, Record]] = []
@@ -253,7 +245,7 @@ def _check_record_place(
 
 
 def _disorder(found: Sequence[tuple[Where, Record]]) -> list[MetadataError]:
-    """Neighbours of one lane whose (term, seq) goes back while the index goes on."""
+    """Return an error for each record with a lower commit version than its lane predecessor."""
     return [
         StaleError(
             where,

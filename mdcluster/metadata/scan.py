@@ -1,8 +1,8 @@
-"""What is on a set of devices: each member read and checked, members grouped into arrays.
+"""Device scans, which read and check each device and group the members into arrays.
 
-Nothing is raised for a bad device: it is explained in its member's problems, so that one bad disk
-never hides the others. Who is the freshest follows mdadm (Assemble.c): highest `events` wins, one
-apart is as good as equal.
+A bad device raises no exception. Its errors go into `Member.problems`, so that it cannot hide the
+other devices. As in mdadm (Assemble.c), the member with the highest `events` is the freshest, and a
+member that is one event behind counts as current.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ from mdcluster.metadata.superblock import (
 )
 
 MAX_DEVICES: Final = 16_384
-EVENT_MARGIN: Final = 1  # mdadm Assemble.c: a member one event behind is as good as the newest
-# mdadm super1.c compare_super1: what all members of one array have in common
+EVENT_MARGIN: Final = 1  # mdadm treats a member that is one event behind as current (Assemble.c).
+# These superblock fields must be equal on all members (mdadm's super1.c, `compare_super1`).
 _CONSTANTS: Final = (
     "ctime",
     "level",
@@ -59,10 +59,10 @@ _CONSTANTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One device as it was read. `superblock` None: it is not a member (see the problems).
+    """The metadata read from one device. Without a usable `superblock`, `problems` says why.
 
-    cut_short: what the superblock says of a device that is shorter than that. It tells people whose
-    it was; nothing may be built on it.
+    `cut_short` holds the superblock of a device that is shorter than this superblock requires. It
+    identifies the device in reports, and must not be used for anything else.
     """
 
     path: str
@@ -75,28 +75,28 @@ class Member:
 
     @property
     def shown(self) -> Superblock | None:
-        """For people: the superblock, also that of a device that was cut short."""
+        """The superblock to display, which may belong to a truncated device."""
         return self.superblock or self.cut_short
 
     @property
     def array_uuid(self) -> UUID | None:
-        """By the superblock; by the cluster area if that cannot be read."""
+        """The array's UUID from the superblock, or else from the cluster area's header."""
         if self.shown is not None:
             return self.shown.set_uuid
         return self.header.array_uuid if self.header is not None else None
 
     @property
     def device_uuid(self) -> UUID | None:
-        """By the superblock; by the cluster area if that cannot be read."""
+        """The device's UUID from the superblock, or else from the cluster area's header."""
         known = self.shown or self.header
         return known.device_uuid if known is not None else None
 
     @property
     def newest_at(self) -> tuple[int, int]:
-        """(term, seq) of the newest commit of the array that stands here; (0, 0) for none.
+        """The newest commit version (term, seq) of the array on this device, or (0, 0).
 
-        In the superblock or in any ring: a late writer may have put an older superblock over a
-        newer one, but nobody's ring is written by another.
+        The rings count as well as the superblock. A former writer's late write can replace a newer
+        superblock, but reaches only that writer's own ring.
         """
         found = [record.at for ring in self.rings for record in ring.records_of("array")]
         if self.superblock is not None:
@@ -105,20 +105,19 @@ class Member:
 
     @property
     def all_problems(self) -> tuple[MetadataError, ...]:
-        """Those of the device and of each of its rings."""
+        """The errors of the device, followed by the errors of its rings."""
         return self.problems + tuple(exc for ring in self.rings for exc in ring.problems)
 
 
 @dataclass(frozen=True, slots=True)
 class ArrayMembers:
-    """The members of one array.
+    """The scanned members of one array.
 
-    damaged: those that were cut short, or that only their cluster area tells of; `members` have a
-    superblock.
-    usable, outdated: by events and roles alone, as mdadm judges; and why the others are not. What
-    the commits of a cluster say goes before that.
-    problems: what only comparing members shows, whichever is the newest: copies, two clusters.
-    least_at: (term, seq) of the commit that a member has to show lest it is out of date.
+    `members` have a usable superblock. `damaged` devices are truncated, or are known only by their
+    cluster area. `usable` lists the members that mdadm would accept, judging by events and roles,
+    and `outdated` has an error for each other member. A cluster's commits override that judgement.
+    `problems` reports duplicate devices, and cluster areas of two different clusters. A member is
+    out of date unless it has reached the commit version `least_at`.
     """
 
     set_uuid: UUID
@@ -136,15 +135,15 @@ class ArrayMembers:
 
     @property
     def newest_at(self) -> tuple[int, int]:
-        """Of the newest commit that any member shows."""
+        """The newest commit version (term, seq) on any member."""
         return max(member.newest_at for member in self.all_members)
 
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """All that was found: arrays in order of their UUID, and devices that are in none.
+    """The result of a scan: the arrays, sorted by UUID, and the devices that are in no array.
 
-    An array of which no superblock can be read is none; its devices may have a cluster area.
+    If no superblock of an array is readable, its devices are listed in `others`.
     """
 
     arrays: tuple[ArrayMembers, ...]
@@ -152,7 +151,7 @@ class Scan:
 
     @property
     def problems(self) -> tuple[MetadataError, ...]:
-        """Every problem of every device and array, but for who is out of date."""
+        """The errors of all devices and arrays, except for the errors about outdated members."""
         found = [exc for member in self.others for exc in member.all_problems]
         for array in self.arrays:
             found += [exc for member in array.all_members for exc in member.all_problems]
@@ -161,12 +160,12 @@ class Scan:
 
     @property
     def newest_at(self) -> dict[UUID, tuple[int, int]]:
-        """Of each array the newest commit that any member shows."""
+        """The newest commit version (term, seq) of each array, by array UUID."""
         return {array.set_uuid: array.newest_at for array in self.arrays}
 
     @property
     def all_members(self) -> tuple[Member, ...]:
-        """Every device, those of arrays first."""
+        """All scanned devices, with the members of arrays first."""
         return (*(member for array in self.arrays for member in array.all_members), *self.others)
 
 
@@ -175,11 +174,11 @@ def scan(
     with_rings: bool = True,
     known_at: Mapping[UUID, tuple[int, int]] = MappingProxyType({}),
 ) -> Scan:
-    """Read the devices (the rings only if asked: 4 MiB each) and group them.
+    """Read the devices and group them into arrays. `with_rings` reads 4 MiB more per device.
 
-    known_at: `newest_at` of a moment ago. An array that is in use may get commits while its members
-    are read, one after the other: only who lacks one of before is out of date.
-    Raises ValueError for more than MAX_DEVICES.
+    `known_at` is `Scan.newest_at` of a previous scan. A running array can get commits between the
+    reads of two members, so a member is out of date only if it lacks a commit known before.
+    Raise `ValueError` for more than `MAX_DEVICES` paths.
     """
     names = list(dict.fromkeys(paths))
     if len(names) > MAX_DEVICES:
@@ -206,10 +205,10 @@ def scan(
 
 
 def read_member(path: str, with_rings: bool = True) -> Member:
-    """Read superblock, header and rings of one device, opened read-only.
+    """Read the superblock, cluster area header and rings of one device.
 
-    All of it is of one moment: it is read until two readings agree; if none do, because the
-    array is written all the time, that is a problem of the member.
+    The reads are repeated until two runs agree, so that the result shows one point in time. If no
+    two runs agree, the member's `problems` include an `UnsteadyError`.
     """
     try:
         with DeviceReader(path) as device:
@@ -222,7 +221,7 @@ def read_member(path: str, with_rings: bool = True) -> Member:
 
 
 def _read_all(device: DeviceReader, with_rings: bool) -> Member:
-    """The superblock before the rings: whoever writes it has written its commit there before."""
+    """Read the superblock first. Its commit was written to a ring earlier, so the rings show it."""
     problems: list[MetadataError] = []
     found = _superblock(device, problems)
     short = _cut_short(device, found) if found is not None else None
@@ -243,7 +242,7 @@ def _read_all(device: DeviceReader, with_rings: bool) -> Member:
 
 
 def _read_superblock(device: DeviceReader) -> Superblock:
-    """Raises MetadataError, explained as far as can be."""
+    """Read the superblock. If the device has another md metadata version, the error names it."""
     raw = device.read(SUPER_OFFSET_BYTES, SUPER_BYTES)
     try:
         return decode(raw, Where(device.path, SUPER_OFFSET_BYTES))
@@ -252,7 +251,10 @@ def _read_superblock(device: DeviceReader) -> Superblock:
 
 
 def _cut_short(device: DeviceReader, superblock: Superblock) -> TooSmallError | None:
-    """(A write journal is as large as it happens to be; its superblock has the array's numbers.)"""
+    """Return an error if the device is shorter than its superblock requires.
+
+    A write journal is exempt: it can have any size, and its superblock gives the array's sizes.
+    """
     end = (superblock.data_offset_sectors + superblock.size_sectors) * SECTOR
     whole = superblock.level <= 0 or superblock.role == ROLE_JOURNAL
     if whole or end <= device.size_bytes:
@@ -265,7 +267,7 @@ def _cut_short(device: DeviceReader, superblock: Superblock) -> TooSmallError | 
 
 
 def _other_superblock(device: DeviceReader) -> UnsupportedError | None:
-    """Metadata of another version in its place (mdadm super1.c load_super1, super0.c)."""
+    """Return an error if the device has md metadata 0.90, 1.0 or 1.1."""
     for version, offset in other_superblocks(device):
         where = Where(device.path, offset)
         return UnsupportedError(where, f"md metadata {version}", "only 1.2 is supported")
@@ -273,7 +275,10 @@ def _other_superblock(device: DeviceReader) -> UnsupportedError | None:
 
 
 def other_superblocks(device: DeviceReader) -> Iterator[tuple[str, int]]:
-    """Version and byte offset of what looks like md's metadata, other than 1.2."""
+    """Yield the version and byte offset of each md superblock 0.90, 1.0 or 1.1 on the device.
+
+    Only the magic number is tested. The offsets come from mdadm's super1.c and super0.c.
+    """
     sectors = device.size_bytes // SECTOR
     places = (
         ("1.1", 0),
@@ -298,16 +303,16 @@ def _superblock(device: DeviceReader, problems: list[MetadataError]) -> Superblo
 def _header(
     device: DeviceReader, superblock: Superblock | None, problems: list[MetadataError]
 ) -> Header | None:
-    """The newest header copy that belongs here.
+    """Return the newest cluster area header if it belongs to this member, or else None.
 
-    A guarded array must have one. In a plain array what stands there may be anything, an older
-    array's area for one, so it is shown if it is right and is no problem if it is not.
+    A member with the guard bit must have a header, so errors go into `problems`. A plain member may
+    have anything at that offset, such as an earlier array's area, so its errors are dropped.
     """
     found: list[MetadataError] = []
     header = _header_read(device, superblock, found)
     if superblock is not None and superblock.guarded:
         problems += found
-    elif superblock is None:  # the area may tell whose device this was
+    elif superblock is None:  # The cluster area may still identify the device.
         problems += [exc for exc in found if not isinstance(exc, (NoAreaError, TooSmallError))]
     return header
 
@@ -328,7 +333,7 @@ def _header_read(
 
 
 def header_copies(device: DeviceReader, problems: list[MetadataError]) -> list[bytes]:
-    """Both; one that cannot be read is empty."""
+    """Read both header copies. An unreadable copy is b"", and its error goes into `problems`."""
     return [_header_copy(device, number, problems) for number in range(layout.HEADER_COPIES)]
 
 
@@ -344,10 +349,8 @@ def _header_copy(device: DeviceReader, number: int, problems: list[MetadataError
 def check_header(
     header: Header, superblock: Superblock | None, data_start_bytes: int, path: str
 ) -> None:
-    """Does the area belong to this array and device, and end before the data?
-
-    Raises ForeignError or DamagedError.
-    """
+    """Raise `ForeignError` if the cluster area belongs to another array or device, and
+    `DamagedError` if the area overlaps the data."""
     where = Where(path, header.area.header_offset_bytes(header.copy))
     if header.area.end_bytes > data_start_bytes:
         raise DamagedError(
@@ -384,7 +387,7 @@ def _rings(device: DeviceReader, header: Header, problems: list[MetadataError]) 
 
 
 def read_ring(device: DeviceReader, offset_bytes: int, problems: list[MetadataError]) -> bytes:
-    """Record by record where a part of it cannot be read, that part as if it was never written."""
+    """Read a ring. After an error, retry each record, and fill unreadable records with zeros."""
     try:
         return device.read(offset_bytes, layout.RING_BYTES)
     except MetadataError:
@@ -403,9 +406,9 @@ def group_members(
     damaged: Sequence[Member] = (),
     known_at: tuple[int, int] | None = None,
 ) -> ArrayMembers:
-    """Compare the members of one array (each with a superblock, all of one set UUID).
+    """Compare the members of one array, each of which has a superblock with the same UUID.
 
-    known_at: (term, seq) of the newest commit there was before they were read.
+    `known_at` is the newest commit version (term, seq) that existed before the members were read.
     """
     pairs = [(member, member.superblock) for member in members if member.superblock is not None]
     freshest, newest = max(pairs, key=lambda pair: pair[1].events)
@@ -432,7 +435,7 @@ def group_members(
 
 
 def _copies(pairs: Sequence[tuple[Member, Superblock]]) -> list[MetadataError]:
-    """Two paths with one device UUID: two ways to one disk, or a clone. Never use both."""
+    """Report paths that share a device UUID. They are clones or two paths to the same disk."""
     first: dict[UUID, str] = {}
     problems: list[MetadataError] = []
     for member, superblock in pairs:
@@ -449,7 +452,7 @@ def _copies(pairs: Sequence[tuple[Member, Superblock]]) -> list[MetadataError]:
 
 
 def _clusters(members: Sequence[Member]) -> list[MetadataError]:
-    """Areas of two clusters in one array: one of them was taken over while parts were away."""
+    """Report members of another cluster, as left by an adoption while some members were absent."""
     headers = [(member, member.header) for member in members if member.header is not None]
     return [
         ForeignError(
@@ -464,14 +467,13 @@ def _clusters(members: Sequence[Member]) -> list[MetadataError]:
 
 
 def cluster_label(header: Header) -> str:
-    """`cluster NAME (UUID)`, for messages."""
     return f"cluster {header.cluster_name!r} ({header.cluster_uuid})"
 
 
 def newest_record(array: ArrayMembers, lane: Lane) -> Record | None:
-    """The commit with the highest (term, seq) in any ring of any member, good ones only.
+    """Return the valid record with the highest commit version in any ring of any member.
 
-    It shows a cold start what somebody committed; whether it counts a quorum decides.
+    The record is a hint for a cold start. Only a quorum can decide that the commit counts.
     """
     rings = (ring for member in array.all_members for ring in member.rings)
     newest = (record for ring in rings if (record := ring.newest(lane)) is not None)
@@ -485,7 +487,7 @@ def _unusable(
     newest: Superblock,
     least_at: tuple[int, int],
 ) -> MetadataError | None:
-    """Why this member may not be used as it is, seen from the freshest; None if it may."""
+    """Return the error that makes this member unusable beside the freshest member, or None."""
     where = Where(member.path, SUPER_OFFSET_BYTES)
     if has_failed(newest, superblock) and has_failed(superblock, newest):
         return ForkedError(
@@ -517,10 +519,10 @@ def _unusable(
 
 
 def has_failed(told: Superblock, of: Superblock) -> bool:
-    """What one superblock says of the member of another one that has a role by its own word.
+    """Return whether `of` claims an active role, but superblock `told` gives that device none.
 
-    Who is away while md runs the array has the role of a spare there (md.c, super_1_sync; that of
-    a faulty one before Linux 4.13): any but a role of the array, as for mdadm (Assemble.c, devmap).
+    md records an absent member as a spare, or as faulty before Linux 4.13 (md.c, `super_1_sync`).
+    So any value other than an active role counts as failed, as in mdadm (Assemble.c, `devmap`).
     """
     number = of.dev_number
     known = told.dev_roles[number] if number < len(told.dev_roles) else ROLE_FAULTY

@@ -1,8 +1,8 @@
-"""A bitmap slot as it stands on a member: the bits, since Linux 6.18 with md's own head before.
+"""The two on-disk forms of a bitmap slot: raw bits, or md's bitmap header followed by the bits.
 
-The kernel's md wrote raw bits there (external bitmap metadata), as the embedded driver does; by now
-it takes a bitmap with a head only (drivers/md/md-bitmap.c: location_store, md_bitmap_read_sb).
-Whoever reads a slot may meet either; whoever gets one lays it out as its own md wants it.
+The embedded driver and older kernels write raw bits (external bitmap metadata). Linux 6.18 and
+newer require the header (drivers/md/md-bitmap.c: `location_store`, `md_bitmap_read_sb`). Readers
+must accept both forms. A node converts its own slot to the form that its md needs.
 """
 
 from typing import Final
@@ -17,11 +17,11 @@ from mdcluster.metadata.native import (
 from mdcluster.metadata.superblock import SECTOR
 
 MARK: Final = b"mdcluster's slot"
-"""In the place of a UUID, at which md does not look in an array whose metadata are ours."""
+"""Marks a slot header. It fills the UUID field, which md ignores with external metadata."""
 
 
 def head(covered_sectors: int, chunk_sectors: int, slot_bytes: int, clear_after_s: int) -> bytes:
-    """What md reads before it takes the bits, for an array of this size."""
+    """Return the bitmap header that md expects before the bits of an array of this size."""
     return encode_bitmap_head(
         BitmapHead(
             magic=BITMAP_MAGIC,
@@ -42,22 +42,22 @@ def head(covered_sectors: int, chunk_sectors: int, slot_bytes: int, clear_after_
 
 
 def has_head(raw: bytes) -> bool:
-    """Whether bits stand behind a head there."""
+    """Return whether the slot begins with md's bitmap header."""
     found = decode_bitmap_head(raw)
     return found.magic == BITMAP_MAGIC and found.uuid == MARK
 
 
 def bits_of(raw: bytes) -> bytes:
-    """The bits alone, whoever has written them."""
+    """Return the bits of a slot without its header, if it has one."""
     return raw[HEAD_BYTES:] if has_head(raw) else raw
 
 
 def laid_out(raw: bytes, wanted_head: bytes) -> tuple[bytes, ...]:
-    """What to write over a slot, one after the other, so that its bits stand behind this head (or
-    none, b""); nothing if they do.
+    """Return the consecutive writes that convert a slot to `wanted_head` (b"" means no header).
 
-    A crash meanwhile costs no bit: the first write adds them where they are to stand, the second
-    one changes the head alone, which lies in one sector. Some are set in both places.
+    A crash during the conversion loses no bit. The first write adds the bits at their new position,
+    and the second changes only the header, which lies within one sector. Some bits stay set at both
+    positions. The result is empty if the slot already has the wanted form.
     """
     if raw.startswith(wanted_head) and has_head(raw) == bool(wanted_head):
         return ()

@@ -1,8 +1,8 @@
-"""The md superblock, version 1.2: bytes to values and back, for stock mdadm and kernel.
+"""Encoding and decoding of the md superblock, version 1.2, as stock mdadm and Linux use it.
 
-`struct mdp_superblock_1`, little endian, 256 bytes and two for each entry of `dev_roles`, 4 KiB
-from the start of the device. Source: linux include/uapi/linux/raid/md_p.h and
-drivers/md/md.c (super_1_load, super_1_sync, calc_sb_1_csum); mdadm super1.c.
+`struct mdp_superblock_1` is little-endian and starts 4 KiB into the device. It has 256 bytes, plus
+two for each entry of `dev_roles`. The references are Linux's include/uapi/linux/raid/md_p.h and
+drivers/md/md.c (`super_1_load`, `super_1_sync`, `calc_sb_1_csum`), and mdadm's super1.c.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ SUPER_BYTES: Final = 4096
 HEAD_BYTES: Final = 256
 MAGIC: Final = 0xA92B4EFC
 MAX_DEVS: Final = (SUPER_BYTES - HEAD_BYTES) // 2
-MAX_SECTOR: Final = (1 << 64) - 1  # resync_offset of an array that is in sync
+MAX_SECTOR: Final = (1 << 64) - 1  # the `resync_offset` of an array that is in sync
 NAME_BYTES: Final = 32
 
 ROLE_SPARE: Final = 0xFFFF
@@ -48,12 +48,13 @@ FEATURE_PPL: Final = 1024
 FEATURE_MULTIPLE_PPLS: Final = 2048
 FEATURE_RAID0_LAYOUT: Final = 4096
 GUARD_BIT: Final = 1 << 31
-"""Set while a cluster owns the array: kernel and mdadm refuse to start it, but print it."""
+"""The feature bit of a cluster-owned array. md and mdadm refuse to assemble such an array, but
+`mdadm --examine` still works."""
 
 WRITE_MOSTLY: Final = 1
 FAIL_FAST: Final = 2
 
-# struct mdp_superblock_1 in its order: name here, type there.
+# The fields of `struct mdp_superblock_1` in on-disk order, each with its `struct` format.
 _FIELDS: Final = (
     ("magic", "I"),
     ("major_version", "I"),
@@ -100,12 +101,12 @@ _MAX_DEV_AT: Final = 220
 
 @dataclass(frozen=True, slots=True)
 class Superblock:
-    """One member's superblock; the field names are md's, with their units.
+    """One member's md superblock. The fields have md's names, with units appended.
 
-    `recovery_offset_sectors` counts only with `FEATURE_RECOVERY` (for a journal it is the journal
-    tail); `resync_offset_sectors` is `MAX_SECTOR` when in sync. `bitmap_offset` is in sectors
-    from the superblock; with a PPL feature its two halves are the PPL's offset and size.
-    `ctime` and `utime` are 40 bits of seconds and, above them, 24 bits of microseconds.
+    `recovery_offset_sectors` is valid only with `FEATURE_RECOVERY`, and holds the journal tail on a
+    journal device. `resync_offset_sectors` is `MAX_SECTOR` if the array is in sync. `bitmap_offset`
+    counts sectors from the superblock; with a PPL, its two halves hold the PPL's offset and size.
+    `ctime` and `utime` hold seconds in their low 40 bits and microseconds in their high 24 bits.
     """
 
     set_uuid: UUID
@@ -144,69 +145,70 @@ class Superblock:
 
     @property
     def role(self) -> int:
-        """This member's entry of `dev_roles`; a number outside the table is a spare, as in md."""
+        """This member's role. As in md, a device number beyond `dev_roles` means a spare."""
         if self.dev_number < len(self.dev_roles):
             return self.dev_roles[self.dev_number]
         return ROLE_SPARE
 
     @property
     def guarded(self) -> bool:
-        """Whether a live cluster owns the array."""
+        """Whether the guard bit is set, which marks the array as owned by a cluster."""
         return bool(self.feature_map & GUARD_BIT)
 
     @property
     def in_sync(self) -> bool:
-        """Whether no resync is due."""
         return self.resync_offset_sectors == MAX_SECTOR
 
     @property
     def unclean(self) -> bool:
-        """Whether a plain array is written to, or was when its host went down. That is all there is
-        to know then: where a resync is md notes once nothing is written (md.c, super_1_sync)."""
+        """Whether a plain md array is being written to, or was when its host crashed.
+
+        md records the resync position only while no writes are active (md.c, `super_1_sync`).
+        """
         return not self.guarded and self.resync_offset_sectors == 0
 
     @property
     def block_bytes(self) -> int:
-        """The array's logical block size, 0 for its members' own (Linux 6.19)."""
+        """The array's logical block size (Linux 6.19), or 0 if the members' block size applies."""
         return int.from_bytes(self.pad3[:4], "little")
 
     @property
     def term(self) -> int:
-        """The election term in `events`; only of meaning under the cluster's own UUID."""
+        """The election term stored in `events`. It is meaningful only in a cluster's array."""
         return self.events >> 32
 
     @property
     def seq(self) -> int:
-        """The commit's number within its term."""
+        """The sequence number of the commit within its term, as stored in `events`."""
         return self.events & 0xFFFFFFFF
 
     @property
     def checksum(self) -> int:
-        """What `sb_csum` is for these values."""
+        """The correct value of `sb_csum` for this superblock."""
         raw = encode(self)
         return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
 
     def with_guard(self, owned: bool) -> Superblock:
-        """The same with the guard bit set or cleared."""
+        """Return a copy whose guard bit equals `owned`."""
         rest = self.feature_map & ~GUARD_BIT
         return replace(self, feature_map=rest | GUARD_BIT if owned else rest)
 
     def with_recovery(self, offset_sectors: int) -> Superblock:
-        """The same, recovered up to `offset_sectors`."""
+        """Return a copy that marks the member as recovered up to `offset_sectors`."""
         features = self.feature_map | FEATURE_RECOVERY
         return replace(self, feature_map=features, recovery_offset_sectors=offset_sectors)
 
 
 def md_uuid(value: UUID) -> str:
-    """A UUID as mdadm prints it: four groups of eight hex digits with colons."""
+    """Format a UUID as mdadm does, in four colon-separated groups of eight hex digits."""
     text = value.hex
     return ":".join(text[at : at + 8] for at in range(0, 32, 8))
 
 
 def checksum(raw: bytes) -> int:
-    """`calc_sb_1_csum` over the head and the roles that `max_dev` counts (linux md.c).
+    """Compute a superblock's checksum as `calc_sb_1_csum` in Linux's md.c does.
 
-    Needs at least the bytes it covers; the stored checksum counts as zero.
+    `raw` must hold the fixed fields and `max_dev` roles. The stored checksum counts as zero.
     """
     roles = int.from_bytes(raw[_MAX_DEV_AT : _MAX_DEV_AT + 4], "little")
     size = HEAD_BYTES + 2 * roles
@@ -218,17 +220,15 @@ def checksum(raw: bytes) -> int:
 
 
 def stored_checksum(raw: bytes) -> int:
-    """`sb_csum` as it stands in the bytes of a superblock."""
     return int.from_bytes(raw[_CHECKSUM_AT:_MAX_DEV_AT], "little")
 
 
 def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
-    """The superblock in `raw` (its 4096 bytes, read at `where`).
+    """Decode the 4096 bytes of a superblock, which were read at `where`.
 
-    whole: False shows one with a wrong checksum, too; nothing may be built on that.
-
-    Raises: NoSuperblockError, UnsupportedError, TooSmallError (too few bytes), BadChecksumError,
-    MisplacedError (it says it stands elsewhere).
+    `whole=False` accepts a wrong checksum, and the result is then only fit for display. Raise
+    `NoSuperblockError`, `UnsupportedError`, `TooSmallError`, `BadChecksumError`, or
+    `MisplacedError` if the superblock gives another sector as its location.
     """
     if len(raw) < SUPER_BYTES:
         raise TooSmallError(
@@ -261,7 +261,7 @@ def decode(raw: bytes, where: Where, *, whole: bool = True) -> Superblock:
 
 
 def _unpack(raw: bytes, max_dev: int) -> Superblock:
-    """The values of a superblock whose magic, table length and checksum are known to be right."""
+    """Unpack a superblock whose magic number and `max_dev` the caller has validated."""
     fields = dict(zip(_NAMES, _HEAD.unpack_from(raw), strict=True))
     for name in ("magic", "major_version", "sb_csum", "max_dev"):
         del fields[name]
@@ -272,7 +272,7 @@ def _unpack(raw: bytes, max_dev: int) -> Superblock:
 
 
 def _validated(superblock: Superblock, where: Where) -> Superblock:
-    """The checks md makes at load, and the bounds the rest of this package relies on."""
+    """Check the superblock's location, as md does at load, and the limit on `raid_disks`."""
     at_sectors = superblock.super_offset_sectors
     if at_sectors != SUPER_OFFSET_SECTORS:
         raise MisplacedError(
@@ -288,9 +288,9 @@ def _validated(superblock: Superblock, where: Where) -> Superblock:
 
 
 def encode(superblock: Superblock) -> bytes:
-    """The 4096 bytes of `superblock` with its checksum; zeros after the roles.
+    """Return the superblock with its checksum, padded with zeros to 4096 bytes.
 
-    Raises TooLargeError for a value that has not the room, naming it.
+    Raise `TooLargeError` if a value does not fit into its field.
     """
     values = {name: getattr(superblock, name, 0) for name in _NAMES}
     name = superblock.set_name.encode("utf-8", "surrogateescape")
