@@ -1,10 +1,10 @@
-"""A connection we make: one DEALER socket for one TCP connection, and the loop that renews it.
+"""Outgoing connections, each on its own DEALER socket, and the loop that reconnects.
 
-HELLO goes out when ZeroMQ's handshake is done; the listener answers with its own, or with
-REFUSE; READY then opens the link. Whatever ends the connection ends the socket: the next attempt
-begins from nothing, after a pause that doubles up to a limit and is spread at random.
+The dialler sends HELLO after ZeroMQ's handshake. The listener answers with its own HELLO or with
+REFUSE, and the dialler's READY then opens the link. The socket is closed with its connection. The
+next attempt uses a new socket, after an exponential backoff with jitter.
 
-After a key change a session stays in use until a second connection, with the new keys, is up.
+After a key change, the old session stays in use until a connection with the new keys is up.
 """
 
 import asyncio
@@ -26,9 +26,9 @@ from mdcluster.mesh.roster import Link, Roster, Session, SessionKeys
 from mdcluster.mesh.tcp import NO_END, End, ends_of
 
 EAGER_S = 60.0
-"""No long backoff for this long after a session is lost: the peer's fence delay is running."""
+"""How long the backoff stays short after a session is lost, since the peer may soon be fenced."""
 ABORTS_MIN = 3
-"""Aborted handshakes in a row before keys are blamed: a peer that stops aborts one, too."""
+"""How many consecutive aborted handshakes indicate a key problem. A stopping peer aborts one."""
 
 _EVENTS = (
     zmq.EVENT_HANDSHAKE_SUCCEEDED | handshake.FAILED | zmq.EVENT_CLOSED | zmq.EVENT_DISCONNECTED
@@ -36,41 +36,41 @@ _EVENTS = (
 
 
 class Host(Protocol):
-    """What connections, made or accepted, need of the mesh."""
+    """The part of `Mesh` that outgoing and accepted connections use."""
 
     @property
     def roster(self) -> Roster:
-        """Who is let in."""
+        """The peers, and the rules for admitting them."""
 
     @property
     def limits(self) -> Limits:
-        """Bounds and waits."""
+        """The size limits and timeouts."""
 
     @property
     def context(self) -> "zmq.Context[zmq.Socket[bytes]]":
-        """Where sockets come from."""
+        """The ZeroMQ context in which sockets are created."""
 
     def supersede(self, greeting: Greeting) -> None:
-        """A node was admitted: sessions of its past life are over."""
+        """Close the sessions of any earlier process of the node that sent `greeting`."""
 
     def up(self, session: Session) -> None:
-        """Both sides agreed."""
+        """Report that both sides have accepted the session."""
 
     def down(self, session: Session, reason: str) -> None:
-        """The connection of a session that was up has ended."""
+        """Report that the connection of an established session has ended."""
 
     def received(self, session: Session, frame: bytes) -> None:
-        """A frame came in on a session that is up."""
+        """Deliver a frame that arrived on an established session."""
 
     def refused(self, refusal: Refusal, source: str, link: Link | None = None) -> None:
-        """Something was turned away; count it, and say it once."""
+        """Count a refusal, and log it once per source and reason."""
 
 
 class Dial:
-    """One attempt and, if it succeeds, the session.
+    """One outgoing connection attempt, which becomes a session if it succeeds.
 
-    ``ended`` resolves to whether it was of use: a session that is lost as soon as it is up counts
-    as a failed attempt. Making one may raise :class:`zmq.ZMQError`.
+    The future `ended` resolves to whether the session lasted. A session that is lost right after it
+    came up counts as a failed attempt. The constructor may raise `zmq.ZMQError`.
     """
 
     dialled = True
@@ -94,7 +94,7 @@ class Dial:
         self._deadline = self._loop.call_later(
             (limits.connect_ms + limits.handshake_ms + limits.hello_ms) / 1000, self._late
         )
-        # From our address number i to theirs: otherwise routing might send all links one way.
+        # Bind link i to this node's address i, or routing could send all links over one path.
         via = f"{endpoint(source, 0)};" if source and is_ipv6(source) == is_ipv6(host) else ""
         try:
             sock.connect(f"tcp://{via}{endpoint(host, link.address[1])}")
@@ -104,12 +104,12 @@ class Dial:
 
     @property
     def greeting(self) -> Greeting:
-        """What the peer said of itself, once it did."""
+        """The peer's greeting, which is available once the peer's HELLO has been accepted."""
         assert self._greeting is not None
         return self._greeting
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame for the connection."""
+        """Queue a frame. Return False if the queue is full or the connection is closed."""
         if self._pump.closed():
             return False
         try:
@@ -120,7 +120,7 @@ class Dial:
         return True
 
     def close(self, linger_ms: int = 0) -> None:
-        """End the connection; the loop below goes on."""
+        """Close the connection and resolve `ended`, so that `keep_dialling` can try again."""
         self._deadline.cancel()
         self._pump.close(linger_ms)
         self.link.changed.set()
@@ -129,10 +129,11 @@ class Dial:
             self.ended.set_result(up_s * 1000 > self._mesh.limits.redial_max_ms)
 
     def on_event(self, event: int, value: int) -> None:
-        """ZeroMQ's handshake is done, or the connection has ended."""
+        """Handle a monitor event: the handshake has succeeded or failed, or the peer is gone."""
         if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
             self.link.aborted_handshakes = 0
-            self._pump.sock.getsockopt(zmq.EVENTS)  # makes the new connection known to send
+            # This call makes ZeroMQ attach the new connection, so that the send can succeed.
+            self._pump.sock.getsockopt(zmq.EVENTS)
             self.send(frames.hello_frame(self._mesh.roster.me))
         elif event & handshake.FAILED and (refusal := self._explain(event, value)):
             self._note(refusal)
@@ -141,27 +142,27 @@ class Dial:
             self._finishing = True
 
     def _explain(self, event: int, value: int) -> Refusal | None:
-        if self.link.session is not None:  # expected in a key change, until the peer has reloaded
+        # During a key change, handshakes are expected to fail until the peer has reloaded.
+        if self.link.session is not None:
             return None
         keyed = bool(self.keys.own)
         if refusal := handshake.explain(event, value, keyed=keyed):
             self.link.aborted_handshakes = 0
             return refusal
         if self._loop.time() - self._began_s > self._mesh.limits.handshake_ms / 2000:
-            return None  # a timeout: the peer is frozen or unreachable
+            return None  # The handshake timed out, so the peer is frozen or unreachable.
         self.link.aborted_handshakes += 1
         return (
             handshake.aborted(keyed=keyed) if self.link.aborted_handshakes >= ABORTS_MIN else None
         )
 
     def on_idle(self) -> None:
-        """All that came before the end has been read."""
+        """Finish a disconnect, now that all earlier messages have been read."""
         if self._finishing:
             self.link.note_answered(forget=False)
             self._end("the connection has closed")
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
-        """A message of the listener."""
         frame = parts[0].bytes if len(parts) == 1 else b""
         if frame[:1] == frames.REFUSE:
             self._note(frames.read_refuse(frame))
@@ -172,7 +173,7 @@ class Dial:
             self._meet(frame, parts[0])
 
     def _meet(self, frame: bytes, part: zmq.Frame) -> None:
-        """The listener's HELLO."""
+        """Check the listener's HELLO, and answer with READY or REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
         if isinstance(greeting, Refusal):
@@ -185,7 +186,7 @@ class Dial:
             return
         if not roster.learn(self.link.peer, greeting.hello.node):
             self.link.note_answered(forget=True)
-            self.close()  # the peer has the smaller UUID: it dials
+            self.close()  # The peer has the smaller UUID, so the peer must dial.
             return
         self._greeting = greeting
         self.ends = ends_of(int(part.get(zmq.SRCFD)))
@@ -215,7 +216,7 @@ class Dial:
 
 
 async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
-    """Hold one connection on ``link`` whenever it is for us to dial; until cancelled."""
+    """Keep `link` connected whenever this node is the dialling side. Run until cancelled."""
     misses, eager_until_s = 0, 0.0
     now_s = asyncio.get_running_loop().time
     while True:
@@ -228,7 +229,7 @@ async def keep_dialling(mesh: Host, link: Link, source: str) -> None:
 
 
 async def _dial_once(mesh: Host, link: Link, source: str, attempt: int) -> bool:
-    """One attempt, and its session through any key changes; whether it was of use."""
+    """Connect once and keep the session through key changes. Return whether the session lasted."""
     dial = await _connect(mesh, link, source, attempt)
     if dial is None:
         return False
@@ -244,11 +245,11 @@ async def _dial_once(mesh: Host, link: Link, source: str, attempt: int) -> bool:
 
 
 async def _replace(mesh: Host, old: Dial, source: str) -> Dial:
-    """Try once to connect with the newest keys; returns the connection to go on with."""
+    """Try once to connect with the newest keys. Return the new connection, or else `old`."""
     link = old.link
     new = _dial(mesh, link, old.host, source, 0)
     try:
-        # If it succeeds, the listener closes the old connection.
+        # If the new connection succeeds, the listener closes the old connection.
         while new is not None and not (new.ended.done() or old.ended.done()):
             await _next_change(link)
     except asyncio.CancelledError:
@@ -267,7 +268,7 @@ async def _next_change(link: Link) -> None:
 
 
 async def _connect(mesh: Host, link: Link, source: str, attempt: int) -> Dial | None:
-    """Attempts go through the addresses that a name stands for, then through the peer's keys."""
+    """Start an attempt. Successive attempts cycle through the peer's addresses, then its keys."""
     name = link.address[0]
     try:
         hosts = await resolve(name)
@@ -279,7 +280,7 @@ async def _connect(mesh: Host, link: Link, source: str, attempt: int) -> Dial | 
 
 
 def _dial(mesh: Host, link: Link, host: str, source: str, key_age: int) -> Dial | None:
-    """key_age: 0 for the peer's newest key."""
+    """Connect to `host`, or return None. `key_age` selects the peer's key, 0 being the newest."""
     keys = link.peer.line.keys
     if mesh.roster.key is not None and not keys:
         link.note_refused(Refusal(Reason.UNKNOWN_KEY, "its key is revoked in clusterips"))
@@ -293,7 +294,7 @@ def _dial(mesh: Host, link: Link, host: str, source: str, key_age: int) -> Dial 
 
 
 async def _pause(limits: Limits, link: Link, misses: int) -> None:
-    """Wait before the next attempt; shorter if the peer shows that it is there."""
+    """Back off before the next attempt. `link.kick` ends the wait early."""
     longest_ms = min(limits.redial_max_ms, limits.redial_min_ms * 2 ** min(misses, 16))
     await asyncio.sleep(limits.redial_min_ms * random.uniform(0.5, 1.0) / 1000)
     with contextlib.suppress(TimeoutError):

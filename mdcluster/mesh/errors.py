@@ -1,7 +1,7 @@
-"""What the mesh raises; what it refuses from others is counted and logged instead."""
+"""The mesh's exception. Bad input from peers raises nothing, and is counted and logged instead."""
 
 from mdcluster.errors import MdclusterError
 
 
 class MeshError(MdclusterError):
-    """The mesh cannot run as asked: an address that cannot be bound, a name nobody knows."""
+    """The mesh cannot run as configured, for example because it cannot bind an address."""

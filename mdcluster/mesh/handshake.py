@@ -1,4 +1,4 @@
-"""Explains a failed ZeroMQ handshake from its monitor event."""
+"""Diagnosis of failed ZeroMQ handshakes from their monitor events."""
 
 from typing import Final
 
@@ -14,7 +14,7 @@ FAILED: Final = (
 
 
 def explain(event: int, value: int, *, keyed: bool) -> Refusal | None:
-    """The cause, if the event shows that it is a matter of keys. keyed: this side uses CURVE."""
+    """Return a refusal if the event shows a key problem. `keyed` means this node uses CURVE."""
     if event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
         text = "the peer refused us: this node's key is not in its clusterips, or is revoked"
         return Refusal(Reason.BY_PEER, text, Reason.UNKNOWN_KEY)
@@ -30,7 +30,7 @@ def explain(event: int, value: int, *, keyed: bool) -> Refusal | None:
 
 
 def aborted(*, keyed: bool) -> Refusal:
-    """For a listener that keeps hanging up: libzmq gives the cause only to the side that saw it."""
+    """Guess why a listener keeps aborting handshakes. libzmq tells only the listener the cause."""
     cause = (
         "it uses plain text, or a key other than the one in clusterips"
         if keyed

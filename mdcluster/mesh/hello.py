@@ -1,14 +1,12 @@
-"""Who a node says it is, what two nodes must agree on, and the four frames of the mesh.
+"""The frames that open a link, and the settings on which two nodes must agree.
 
-===========  ==========================================================================
-``HELLO``    01 "mdcl" min max (u16, big endian), then a :class:`Greeting` by the codec
-``READY``    02
-``REFUSE``   03 "mdcl", then "reason: text" in UTF-8
-``DATA``     04, then the payload
-===========  ==========================================================================
+    HELLO   01, "mdcl", lowest and highest version (u16, big-endian), an encoded `Greeting`
+    READY   02
+    REFUSE  03, "mdcl", "reason: text" in UTF-8
+    DATA    04, the payload
 
-The head of HELLO, and all of REFUSE, are the same in every version for ever, so that an older
-and a newer node can tell each other why they do not talk.
+REFUSE and the first 9 bytes of HELLO must never change, so that nodes of any two versions can
+explain a refusal to each other.
 """
 
 import struct
@@ -30,14 +28,14 @@ _HEAD = struct.Struct("!c4sHH")
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """One node in its present life, as it presents itself to its peers.
+    """The identity and settings that a node announces to its peers.
 
-    ``versions`` is the range (lowest, highest) of protocol versions it speaks; ``voters_digest``
-    and ``timing_digest`` are compared as they are; ``formed`` is the UUID of the cluster it belongs
-    to by a commit, "" before: from then on what clusterips proposes does not matter any more.
+    `versions` is the range (lowest, highest) of protocol versions that the node supports. `formed`
+    is the UUID of its cluster, or "" before bootstrap. Once either node belongs to a cluster, their
+    `voters_digest` values may differ, because commits then decide who votes.
 
-    ``watchdog_ms`` is given by a node that follows committed timings. Two such nodes compare it
-    instead of the digests, which differ during a change of timings.
+    A node that follows committed timings sets `watchdog_ms`. Two such nodes compare that value
+    instead of `timing_digest`, which differs while the timings are being changed.
     """
 
     cluster: str
@@ -67,10 +65,9 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Greeting:
-    """What HELLO carries: the node, and a number drawn by each start of its mesh.
+    """The payload of HELLO: a node's `Hello`, and a random `instance` number for its process.
 
-    The number tells a connection that was lost and made again from a second process with the
-    same identity.
+    `instance` distinguishes a reconnecting process from a second process with the same identity.
     """
 
     hello: Hello
@@ -81,13 +78,12 @@ _CODEC = Codec([Greeting], size_max_bytes=4096)
 
 
 def hello_frame(greeting: Greeting) -> bytes:
-    """The HELLO of this node."""
     low, high = greeting.hello.versions
     return _HEAD.pack(HELLO, MAGIC, low, high) + _CODEC.encode(greeting)
 
 
 def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | Refusal:
-    """The greeting in a frame, if we (speaking ``versions``) can understand it at all."""
+    """Decode a HELLO frame. Return a refusal if it is malformed or supports none of `versions`."""
     if len(frame) < _HEAD.size:
         return Refusal(Reason.GARBAGE, "the first frame is not a HELLO")
     kind, magic, low, high = _HEAD.unpack_from(frame)
@@ -109,13 +105,12 @@ def read_hello(frame: bytes, versions: tuple[int, int]) -> Greeting | Refusal:
 
 
 def refuse_frame(refusal: Refusal) -> bytes:
-    """A REFUSE that says why."""
     text = f"{refusal.reason.value}: {refusal.text}".encode()[:TEXT_MAX_BYTES]
     return REFUSE + MAGIC + text
 
 
 def read_refuse(frame: bytes) -> Refusal:
-    """Why a peer refused us, made safe to print."""
+    """Decode a peer's REFUSE frame, replacing any unprintable characters in its text."""
     if frame[1:5] != MAGIC:
         return Refusal(Reason.GARBAGE, "malformed REFUSE frame")
     text = frame[5 : 5 + TEXT_MAX_BYTES].decode(errors="replace")
@@ -126,7 +121,7 @@ def read_refuse(frame: bytes) -> Refusal:
 
 
 def compare(ours: Hello, theirs: Hello) -> Refusal | None:
-    """What two nodes disagree on, or None; symmetric but for the words."""
+    """Return a refusal if the nodes' settings conflict. Both nodes reach the same verdict."""
     if theirs.cluster != ours.cluster:
         return Refusal(
             Reason.CLUSTER,

@@ -1,16 +1,15 @@
-"""The connections made to us: one ROUTER socket for each of our addresses.
+"""Incoming connections, accepted by one ROUTER socket for each of this node's addresses.
 
-A ROUTER shows messages by routing id and the life of connections by file descriptor; the two
-are brought together by ``ZMQ_SRCFD`` of a connection's first message. Routing ids are otherwise
-only a way to answer: who a node is, its HELLO says.
+A ROUTER labels messages by routing ID, while its monitor labels connection events by file
+descriptor. `ZMQ_SRCFD` of a connection's first message links the two. A routing ID serves only to
+address replies; a node's identity comes from its HELLO.
 
-The monitor reports a connection before any message of it can be read. So after such a message
-all events are drained, and the descriptor's newest connection is the right one, even where the
-number was used before.
+The monitor reports a connection before any of its messages can be read. So the listener drains all
+events after a first message, and then finds the right connection even if its descriptor was reused.
 
-A ROUTER cannot change its key, nor stop accepting without closing its connections. So for a new key
-a second listener shares the port, and the retired one closes with its last session. Meanwhile the
-kernel gives a new connection to either; a dialler that reaches the wrong one tries again.
+A ROUTER cannot change its key, or stop accepting without closing its connections. For a new key, a
+second listener therefore shares the port, and the retired listener closes after its last session.
+Meanwhile the kernel gives new connections to either one, and a dialler that fails tries again.
 """
 
 import asyncio
@@ -34,17 +33,17 @@ _EVENTS = zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED | handshake.FAILED
 
 
 class Stage(enum.Enum):
-    """How far an accepted connection has come."""
+    """The handshake stage of an accepted connection."""
 
-    NEW = enum.auto()  # nothing said yet
-    MET = enum.auto()  # HELLO both ways; READY is to come
-    KNOCKED = enum.auto()  # HELLO both ways, but it is for us to dial; it will hang up
+    NEW = enum.auto()  # The peer has not sent HELLO yet.
+    MET = enum.auto()  # Both sides have sent HELLO, and the peer's READY is still missing.
+    KNOCKED = enum.auto()  # Both sent HELLO, but this node must dial, so the peer will disconnect.
     UP = enum.auto()
-    OVER = enum.auto()  # refused or closed; whatever still comes is dropped
+    OVER = enum.auto()  # The connection is refused or closed, and further messages are dropped.
 
 
 class Accepted:
-    """One accepted connection; a session once it is up."""
+    """An accepted connection, which serves as a `Session` once its stage is `UP`."""
 
     dialled = False
 
@@ -60,39 +59,38 @@ class Accepted:
 
     @property
     def link(self) -> Link:
-        """The link admission gave it."""
+        """The link to which the connection was admitted."""
         assert self.known is not None
         return self.known[0]
 
     @property
     def greeting(self) -> Greeting:
-        """What the peer said of itself."""
         assert self.known is not None
         return self.known[1]
 
     @property
     def host(self) -> str:
-        """The numeric address it came from."""
+        """The peer's numeric IP address."""
         return self.ends[1][0]
 
     @property
     def source(self) -> str:
-        """Who this is in a log: the name if it was admitted, or its address."""
+        """The peer's label in the log: its name once it is admitted, and its address before."""
         return self.link.peer.line.name if self.known else self.host or "unknown host"
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame for this connection."""
         return self._listener.send(self, frame)
 
     def close(self) -> None:
-        """Hang up."""
         self.stage = Stage.OVER
         hang_up(self.fd, self.ends)
 
 
 class Listener:
-    """Address number ``index``, which this host may yet have to get; raises :class:`zmq.ZMQError`
-    if it cannot be bound."""
+    """The listener on this node's address number `index`.
+
+    The address need not be configured yet. A failure to bind raises `zmq.ZMQError`.
+    """
 
     def __init__(
         self,
@@ -114,7 +112,7 @@ class Listener:
         self._by_id: dict[bytes, Accepted] = {}
         self._ended: list[Accepted] = []
         self._failure: tuple[int, int] | None = None
-        # Watched before it is bound: a connection that nobody saw come would never be answered.
+        # Start the monitor before binding, or an early connection would never be answered.
         self._pump = Pump(listening_socket(mesh.context, host, mesh.limits, key), _EVENTS, self)
         sock = self._pump.sock
         try:
@@ -128,7 +126,7 @@ class Listener:
         self.address = (host, int(bound.rsplit(":", 1)[1]))
 
     def close(self, linger_ms: int = 0) -> None:
-        """Close the port and every connection made to it."""
+        """Close the listening socket and all its connections."""
         for conn in self._by_fd.values():
             if conn.deadline is not None:
                 conn.deadline.cancel()
@@ -138,14 +136,14 @@ class Listener:
         return self._pump.closed()
 
     def retire(self) -> None:
-        """Close as soon as no session is left."""
+        """Close the listener as soon as its last session has ended."""
         self._retired = True
         stages = {conn.stage for conn in (*self._by_fd.values(), *self._ended)}
         if not stages & {Stage.MET, Stage.UP}:
             self.close()
 
     def send(self, conn: Accepted, frame: bytes) -> bool:
-        """Queue a frame for one connection; False if it is full or gone."""
+        """Queue a frame. Return False if the connection's queue is full or the peer is gone."""
         if self._pump.closed() or conn.routing_id is None:
             return False
         try:
@@ -155,14 +153,12 @@ class Listener:
         except zmq.ZMQError as bad:
             if bad.errno != zmq.EHOSTUNREACH:
                 raise
-            return False  # gone; the monitor is about to say so
+            return False  # The peer has disconnected, and the monitor will report that next.
         self._pump.poke()
         return True
 
-    # Connections come and go.
-
     def on_event(self, event: int, value: int) -> None:
-        """The monitor reports a connection."""
+        """Handle a monitor event: a new connection, a disconnect or a failed handshake."""
         if event == zmq.EVENT_ACCEPTED:
             self._accept(value)
         elif event == zmq.EVENT_DISCONNECTED:
@@ -172,9 +168,9 @@ class Listener:
                 self._note_silent_end(conn, failure)
                 self._ended.append(conn)
         elif event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
-            self._denied += 1  # that connection ends later, when the dialler has read the error
+            self._denied += 1  # The denied connection ends later, when the dialler reads the error.
         elif event & handshake.FAILED:
-            self._failure = (event, value)  # the end of that connection is the next event
+            self._failure = (event, value)  # The next event is this connection's disconnect.
 
     def _accept(self, fd: int) -> None:
         conn = Accepted(self, fd)
@@ -185,7 +181,7 @@ class Listener:
             self._refuse(conn, Refusal(Reason.TOO_MANY, "too many connections"))
 
     def _note_silent_end(self, conn: Accepted, failure: tuple[int, int] | None) -> None:
-        """Count what ended without a word we understood, unless it was refused before."""
+        """Count a refusal for a connection that ended before its first message."""
         if conn.stage is not Stage.NEW or conn.routing_id is not None or self._retired:
             return
         if failure:
@@ -193,14 +189,14 @@ class Listener:
                 Reason.NOT_ZEROMQ, "no ZeroMQ handshake; this port is only for mdclusterd peers"
             )
         elif self._denied:
-            self._denied -= 1  # counted by the ZAP handler
+            self._denied -= 1  # The ZAP handler has already counted this refusal.
             return
         else:
             refusal = Refusal(Reason.NO_HELLO, "ended without a HELLO (garbage, or oversized)")
         self._mesh.refused(refusal, conn.source)
 
     def on_idle(self) -> None:
-        """What ended connections had sent has been read: they are gone now."""
+        """Discard the closed connections, now that their last messages have been read."""
         ended, self._ended = self._ended, []
         for conn in ended:
             if conn.deadline is not None:
@@ -219,7 +215,7 @@ class Listener:
         conn.deadline = self._loop.call_later(wait_ms / 1000, self._late, conn)
 
     def _late(self, conn: Accepted) -> None:
-        """Neither a session by now nor gone."""
+        """Close a connection that has not become a session by its handshake deadline."""
         if conn.stage is Stage.UP:
             return
         if conn.stage in {Stage.NEW, Stage.MET}:
@@ -229,15 +225,13 @@ class Listener:
             )
         conn.close()
 
-    # What they say.
-
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
-        """One message: routing id, then exactly one frame."""
+        """Handle one message, which must consist of a routing ID and exactly one frame."""
         conn = self._by_id.get(parts[0].bytes) or self._first_message(parts)
         if conn is None or conn.stage is Stage.OVER:
             return
         if self._client_key(parts) != conn.keys.peer:
-            return  # a client chooses its routing id, and may take that of a closed connection
+            return  # A client picks its own routing ID, and could reuse a closed connection's ID.
         if len(parts) != 2:
             self._refuse(conn, Refusal(Reason.GARBAGE, f"a message of {len(parts) - 1} parts"))
             return
@@ -255,7 +249,7 @@ class Listener:
             self._refuse(conn, Refusal(Reason.GARBAGE, "neither READY nor REFUSE after HELLO"))
 
     def _first_message(self, parts: Sequence[zmq.Frame]) -> Accepted | None:
-        """The connection a new routing id belongs to; None if it has ended already."""
+        """Find the connection of a new routing ID. Return None if that connection has ended."""
         fd = int(parts[-1].get(zmq.SRCFD))
         self._pump.drain_events()
         conn = self._by_fd.get(fd)
@@ -267,11 +261,11 @@ class Listener:
         return conn
 
     def _client_key(self, parts: Sequence[zmq.Frame]) -> str:
-        """As the ZAP handler reported it; in plain text a client could set the property itself."""
+        """Return the key that the ZAP handler verified. A plain-text client could forge one."""
         return str(parts[-1].get("User-Id")) if self.key else ""
 
     def _meet(self, conn: Accepted, frame: bytes) -> None:
-        """The dialler's HELLO."""
+        """Check the dialler's HELLO, and answer with this node's HELLO or with REFUSE."""
         roster = self._mesh.roster
         greeting = frames.read_hello(frame, roster.me.hello.versions)
         if isinstance(greeting, Refusal):
@@ -306,10 +300,10 @@ class Listener:
         self._mesh.up(conn)
 
     def _refuse(self, conn: Accepted, refusal: Refusal, greeting: Greeting | None = None) -> None:
-        """Say why to both sides; the dialler hangs up, or is hung up on after a while."""
+        """Log the refusal, send it to the dialler, and close the connection after `flush_ms`."""
         peer = self._mesh.roster.peers.get(greeting.hello.name) if greeting else None
         link = peer.links[self._index] if peer and self._index < len(peer.links) else None
-        # A name counts as the source only if it is a peer's: strangers choose theirs freely.
+        # Log only names from clusterips, because an unknown client can claim any name.
         self._mesh.refused(refusal, peer.line.name if peer else conn.source, link)
         conn.send(frames.refuse_frame(refusal))
         was_up, conn.stage = conn.stage is Stage.UP, Stage.OVER

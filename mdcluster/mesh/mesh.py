@@ -1,15 +1,11 @@
-"""The mesh as the rest of the daemon sees it: payloads to and from nodes, and who is there.
+"""The mesh's interface to the daemon: sending payloads, receiving them, and peer up/down events.
 
->>> mesh = Mesh(hello, line, peers, on_message=..., on_up=..., on_down=...)
->>> await mesh.start()
->>> mesh.send(node, payload)
-True
+A payload is sent over the link on which the peer was last heard. It is delivered at most once, and
+in order within that link. `on_up` is called when a peer's first link comes up, and `on_down` when
+its last link goes down. Payloads are delivered only between these two calls.
 
-A payload goes over one of a peer's links, that on which something came in last, and is delivered
-once or not at all; payloads of one link stay in order. ``on_up`` comes with the first link of a
-peer, ``on_down`` with the end of the last; nothing is delivered from a node that is not up. All
-callbacks run in the event loop; an exception of one goes to the loop's handler and loses that
-payload only.
+All callbacks run in the event loop. An exception in a callback goes to the loop's exception
+handler, and loses only the current payload.
 """
 
 import asyncio
@@ -54,9 +50,9 @@ _BEFORE_HELLO = {Reason.PLAIN_TEXT, Reason.UNKNOWN_KEY, Reason.WRONG_KEY, Reason
 class Mesh:
     """This node's connections to all its peers.
 
-    ``line`` is our own line of clusterips (port 0 takes any free one), ``peers`` the others'.
-    ``on_message(node, payload)``, ``on_up(hello)`` and ``on_down(node, reason)`` name nodes by
-    UUID. ``key`` is the pair for the last of ``line.keys``; without it the mesh is in plain text.
+    `line` is this node's clusterips entry, in which port 0 selects any free port. The callbacks
+    `on_message(node, payload)`, `on_up(hello)` and `on_down(node, reason)` identify nodes by UUID.
+    `key` is the key pair for the last of `line.keys`. Without a key, the mesh uses plain text.
     """
 
     def __init__(
@@ -73,7 +69,7 @@ class Mesh:
         log: logging.Logger | None = None,
         key: KeyPair | None = None,
     ) -> None:
-        """owner: the name of clusterips that a UUID is bound to by commit, '' if it is to none."""
+        """`owner` maps a node UUID to the name that a commit has bound it to, or to ''."""
         self.limits = limits or Limits()
         self.roster = Roster(Greeting(me, secrets.randbits(64)), owner, key=key, own_keys=line.keys)
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -90,12 +86,10 @@ class Mesh:
         self._up: dict[str, Peer] = {}
         self._started = self._stopped = False
 
-    # Life.
-
     async def start(self) -> None:
-        """Bind every address and begin to dial; :class:`MeshError` if one cannot be bound."""
+        """Bind all addresses and start dialling. Raise `MeshError` if a bind fails."""
         try:
-            # Before any bind: without a handler libzmq accepts every client key.
+            # The ZAP handler must exist before any bind, or libzmq accepts every client key.
             self._zap = ZapHandler(self.context, self._allow_key)
             for index, (host, port) in enumerate(self._line.addresses):
                 self._listeners.append(await self._bind(index, host, port))
@@ -123,9 +117,9 @@ class Mesh:
             raise MeshError(f"node {self._line.name!r}: {bad}") from None
 
     async def stop(self) -> None:
-        """Close everything; what was sent last may still leave for ``limits.flush_ms``.
+        """Close all connections, giving queued payloads up to `limits.flush_ms` to leave.
 
-        No callback runs any more once this was called. May be called twice.
+        No callback runs after this call. A second call does nothing.
         """
         if self._stopped:
             return
@@ -135,7 +129,7 @@ class Mesh:
             listener.close(self.limits.flush_ms)
         if self._zap is not None:
             self._zap.close()
-        # Cancelled, they close the sockets they own, which term() waits for.
+        # Cancelling the tasks closes their sockets, which `context.term()` waits for.
         running = tuple(self._running)
         for task in running:
             task.cancel()
@@ -143,10 +137,9 @@ class Mesh:
         await asyncio.to_thread(self.context.term)
 
     def reload(self, peers: Sequence[Line]) -> None:
-        """Make ``peers`` the set of peers; those whose addresses did not change are not disturbed,
-        unless the keys of their sessions are no longer listed.
+        """Replace the set of peers. Before `start`, only record the new set.
 
-        Before :meth:`start` this only replaces what it will begin with.
+        A session survives if its peer's addresses are unchanged and its keys are still listed.
         """
         wanted = {line.name: line for line in peers}
         if len(wanted) != len(peers) or self._line.name in wanted:
@@ -164,9 +157,9 @@ class Mesh:
                 self._add(line)
 
     def set_key(self, key: KeyPair, own_keys: tuple[str, ...]) -> None:
-        """Use ``key`` for new connections; follow with :meth:`reload`, for the sessions.
+        """Use `key` for new connections. Call `reload` afterwards to update existing sessions.
 
-        There is no way back to plain text. After a :class:`MeshError` nothing has changed.
+        The mesh cannot return to plain text. If `MeshError` is raised, nothing has changed.
         """
         if key != self.roster.key and not self._stopped:
             listeners: list[Listener] = []
@@ -194,7 +187,7 @@ class Mesh:
             if rekeyed:
                 link.kick.set()
         if line.revoked:
-            peer.may_dial.set()  # the dialling task reports it
+            peer.may_dial.set()  # Wake the dialling task, which reports the revoked key.
 
     def _allow_key(self, key: str, host: str) -> bool:
         known = self.roster.key_owner(key) is not None
@@ -209,7 +202,7 @@ class Mesh:
                 self._ping(session)
 
     async def _close_silent_links(self) -> None:
-        """Counts pings and not time, so that a stall of this process closes nothing."""
+        """Close links that miss too many pings. A stall of this process counts as no miss."""
         while True:
             await asyncio.sleep(self.limits.path_ms / PATH_PINGS / 1000)
             for session in list(self.roster.sessions()):
@@ -220,7 +213,7 @@ class Mesh:
                     link.silent_ticks += 1
 
     def _ping(self, session: Session) -> bool:
-        """False if the peer is too old to answer."""
+        """Send a ping, or return False if the peer's protocol version does not support pings."""
         if answers := session.greeting.hello.versions[1] >= rtt.SINCE_VERSION:
             session.send(rtt.ping_frame())
         return answers
@@ -240,7 +233,7 @@ class Mesh:
         return task
 
     def _source(self, index: int) -> str:
-        """The address to dial from: our own of that number, unless it stands for all."""
+        """Return the local address from which link `index` dials, or "" for a wildcard address."""
         host = self._listeners[index].address[0]
         return "" if host in {"0.0.0.0", "::"} else host
 
@@ -252,13 +245,11 @@ class Mesh:
         for task in self._tasks.pop(name):
             task.cancel()
 
-    # Use.
-
     def send(self, node: str, payload: bytes) -> bool:
-        """Queue ``payload`` for a node; never blocks.
+        """Queue `payload` for a node without blocking.
 
-        False if no link is up or all queues are full, or if the payload is above
-        ``limits.payload_max_bytes`` (which is counted and logged: nobody would accept it).
+        Return False if no link is up, all queues are full, or the payload exceeds
+        `limits.payload_max_bytes`. An oversized payload is also counted and logged as a refusal.
         """
         peer = self._up.get(node)
         if peer is None:
@@ -275,46 +266,46 @@ class Mesh:
         return False
 
     def update(self, me: Hello) -> None:
-        """Say ``me`` in HELLO from now on (another voter set, formed); links stay as they are."""
+        """Announce `me` in future HELLO frames. Established links are not affected."""
         if me.node != self.roster.me.hello.node:
             raise MeshError("a running node cannot change its UUID")
         self.roster.me = dataclasses.replace(self.roster.me, hello=me)
 
     def refuse_payload(self, node: str, why: str) -> None:
-        """Count and log, in the mesh's books, a payload of ``node`` the codec did not accept."""
+        """Count and log a payload from `node` that the codec or the core rejected."""
         peer = self._up.get(node)
         self.refused(Refusal(Reason.PAYLOAD, why), peer.line.name if peer else node)
 
     def links(self) -> list[LinkStatus]:
-        """Every link of every peer, in the order of clusterips."""
+        """Return the status of every link of every peer."""
         return [link.status() for peer in self.roster.peers.values() for link in peer.links]
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """What was bound, numeric, with the real ports."""
+        """The IP addresses and actual ports on which the mesh listens."""
         return tuple(listener.address for listener in self._listeners)
 
     @property
     def refusals(self) -> dict[str, int]:
-        """How often something was refused, by reason (see ``Reason``)."""
+        """The number of refusals for each `Reason` value."""
         return dict(self._refusals.counts)
 
     @property
     def latest_refusals(self) -> dict[str, str]:
-        """Source and text of the last refusal for each reason."""
+        """The source and message of the latest refusal for each reason."""
         return dict(self._refusals.latest)
 
-    # What the connections report.
+    # The connections call the following methods (see `dial.Host`).
 
     def supersede(self, greeting: Greeting) -> None:
-        """A node was admitted: sessions of its past life are over."""
+        """Close the sessions of any earlier process of the node that sent `greeting`."""
         for session in list(self.roster.sessions()):
             theirs = session.greeting
             if theirs.hello.node == greeting.hello.node and theirs.instance != greeting.instance:
                 self._detach(session, "the node has restarted")
 
     def up(self, session: Session) -> None:
-        """A connection is ready; it takes the place of what was there before."""
+        """Make `session` the current session of its link, replacing any earlier session."""
         self.supersede(session.greeting)
         link = session.link
         self._hand_over(session)
@@ -334,20 +325,23 @@ class Mesh:
         self._ping(session)
 
     def _hand_over(self, new: Session) -> None:
-        """Drop the sessions that a change of keys replaces, without the peer going down: that of
-        the same link, and all in plain text."""
+        """Drop the sessions that a key change makes obsolete, without reporting the peer as down.
+
+        These are the old session on the link of `new`, and all plain-text sessions of the peer.
+        """
         for link in new.link.peer.links:
             old = link.session
             if old is None or old.keys == new.keys or (link is not new.link and old.keys.own):
                 continue
             link.session = None
-            if old.dialled:  # the listener must read READY first, or it would report us down
+            # The listener must read the new READY before this close, or it reports this node down.
+            if old.dialled:
                 asyncio.get_running_loop().call_later(self.limits.hello_ms / 1000, old.close)
             else:
                 old.close()
 
     def down(self, session: Session, reason: str) -> None:
-        """A session's connection has ended by itself."""
+        """Mark the session's link as down, and call `on_down` if it was the peer's last link."""
         link = session.link
         if link.session is not session:
             return
@@ -356,17 +350,18 @@ class Mesh:
         peer, node = link.peer, session.greeting.hello.node
         self._log.info("%s: link %d down: %s", peer.line.name, link.index, reason)
         if peer.live is None and self._up.pop(node, None) is not None and not self._stopped:
-            if session.keys.own:  # a peer that revoked our key stops dialling: find that out
+            # A peer that has revoked this node's key stops dialling. Dialling it reveals that.
+            if session.keys.own:
                 peer.may_dial.set()
             self._on_down(node, reason)
 
     def _detach(self, session: Session, reason: str) -> None:
-        """End a session from our side."""
+        """Close a session from this side, and mark its link as down."""
         session.close()
         self.down(session, reason)
 
     def received(self, session: Session, frame: bytes) -> None:
-        """A frame of a peer that is up."""
+        """Handle a PING, PONG or DATA frame that arrived on an established session."""
         link = session.link
         if self._stopped or link.session is not session:
             return
@@ -387,20 +382,20 @@ class Mesh:
             self._on_message(session.greeting.hello.node, payload)
 
     def refused(self, refusal: Refusal, source: str, link: Link | None = None) -> None:
-        """Something was turned away; count it, and say it once."""
+        """Count a refusal, log it once per source and reason, and record it on `link`."""
         self._refusals.note(refusal, source)
         if link is not None and link.session is None:
             link.note_refused(refusal)
         if refusal.reason is Reason.ADDRESS and link is not None:
             self._look_up_again(link.peer)
         if link is None and refusal.reason in _BEFORE_HELLO:
-            # A failed handshake names no node. Dialling the missing peers shows which one it was.
+            # A failed handshake does not identify its node, so dial all missing peers to find it.
             for peer in self.roster.peers.values():
                 if peer.live is None:
                     peer.may_dial.set()
 
     def _look_up_again(self, peer: Peer) -> None:
-        """A peer came from where its names do not point; they may have moved."""
+        """Resolve a peer's host names again, after the peer connected from an unknown address."""
         name = f"{peer.line.name} look-up"
         busy = any(task.get_name() == f"mesh {name}" for task in self._running)
         if peer.unresolved() and not busy and not self._stopped:

@@ -1,7 +1,4 @@
-"""Every ZeroMQ socket of the mesh is made here, with all options set before bind and connect.
-
-Whatever concerns a socket as a whole (limits, keys) has its one place in this module.
-"""
+"""The mesh's limits, and the creation of its TCP sockets with all their ZeroMQ options."""
 
 import ipaddress
 from dataclasses import dataclass
@@ -11,19 +8,19 @@ import zmq
 from mdcluster.config.keystore import KeyPair
 from mdcluster.config.keytext import decode_key
 
-HEAD_BYTES = 1  # the kind of frame, before the payload
-PATH_PINGS = 3  # on a silent link, within path_ms
+HEAD_BYTES = 1  # the frame type, which precedes the payload
+PATH_PINGS = 3  # the number of pings sent on a silent link within `Limits.path_ms`
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds and waits of the mesh. Times in milliseconds, sizes in bytes.
+    """The size limits and timeouts of the mesh.
 
-    ``path_ms``: a connection that carries nothing back for so long is given up. This finds a cut
-    cable, not a dead node. ``answer_ms``: a link that brings nothing back for so long gives way to
-    the next one; long before that, and before a silent node is taken for dead. ``queue_max``:
-    frames waiting per connection and direction. ``rekey_ms``: between attempts to move a session
-    to new keys. ``ping_ms``: between measurements of the round-trip time.
+    A connection that is silent for `path_ms` is closed. This detects a cut cable, not a dead node.
+    After `answer_ms` without a reply, the sender switches to the next link; that must happen long
+    before the node is suspected. `queue_max` limits the queued frames per connection and direction.
+    `rekey_ms` is the pause between attempts to move a session to new keys, and `ping_ms` is the
+    interval between measurements of the round-trip time.
     """
 
     payload_max_bytes: int = 2 * 1024 * 1024
@@ -42,12 +39,11 @@ class Limits:
 
 
 def is_ipv6(host: str) -> bool:
-    """Whether a numeric address is IPv6."""
     return ipaddress.ip_address(host).version == 6
 
 
 def endpoint(host: str, port: int | str) -> str:
-    """A numeric address as ZeroMQ writes it, without the scheme."""
+    """Format a numeric address and a port as a ZeroMQ endpoint, without the scheme."""
     return f"[{host}]:{port}" if is_ipv6(host) else f"{host}:{port}"
 
 
@@ -55,13 +51,13 @@ def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
     sock.setsockopt(zmq.LINGER, 0)
     sock.setsockopt(zmq.SNDHWM, limits.queue_max)
     sock.setsockopt(zmq.RCVHWM, limits.queue_max)
-    # Twice the limit: what is a little too long is refused by name; ZeroMQ itself closes the
-    # connection, without a word, at what is far beyond.
+    # ZeroMQ silently closes a connection that exceeds MAXMSGSIZE. Allowing twice the limit lets
+    # the mesh log a proper refusal for a payload that is only slightly too long.
     sock.setsockopt(zmq.MAXMSGSIZE, 2 * limits.payload_max_bytes + HEAD_BYTES)
     sock.setsockopt(zmq.HANDSHAKE_IVL, limits.handshake_ms)
     sock.setsockopt(zmq.TCP_MAXRT, limits.path_ms)
-    # No ZMTP heartbeats: libzmq aborts if one is due on a dead connection whose receive queue is
-    # full (its issue 4364). The mesh pings by itself; keepalives cover peers that cannot answer.
+    # ZMTP heartbeats stay off: libzmq aborts if one is due on a dead connection with a full receive
+    # queue (libzmq#4364). The mesh sends its own pings, and TCP keepalives cover older peers.
     sock.setsockopt(zmq.TCP_KEEPALIVE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_IDLE, 1)
     sock.setsockopt(zmq.TCP_KEEPALIVE_INTVL, 1)
@@ -71,7 +67,7 @@ def _common(sock: zmq.Socket[bytes], limits: Limits, host: str) -> None:
 def listening_socket(
     context: zmq.Context[zmq.Socket[bytes]], host: str, limits: Limits, key: KeyPair | None = None
 ) -> zmq.Socket[bytes]:
-    """A ROUTER for a numeric address, not yet bound; a CURVE server if it has a key."""
+    """Return an unbound ROUTER socket for a numeric address. With `key`, it is a CURVE server."""
     sock = context.socket(zmq.ROUTER)
     _common(sock, limits, host)
     sock.setsockopt(zmq.ROUTER_MANDATORY, 1)
@@ -90,10 +86,9 @@ def dialling_socket(
     key: KeyPair | None = None,
     server_key: str = "",
 ) -> zmq.Socket[bytes]:
-    """A DEALER for exactly one connection to ``host``, not yet connected.
+    """Return an unconnected DEALER socket for exactly one connection to `host`.
 
-    It never reconnects by itself: a connection and what was queued for it end together, and the
-    next one begins with HELLO again.
+    Automatic reconnects are off, so that queued messages cannot arrive before the next HELLO.
     """
     sock = context.socket(zmq.DEALER)
     _common(sock, limits, host)

@@ -1,9 +1,8 @@
-"""A ZeroMQ socket and its monitor in the asyncio loop, without a task or a timer.
+"""Integration of a ZeroMQ socket and its monitor into the asyncio loop.
 
-The file descriptor of a ZeroMQ socket is edge-triggered: it says that something may have
-happened, once. So each turn looks at the socket's own state and drains until nothing is left,
-but for at most :data:`TURN_MAX` messages, so that one busy peer cannot starve the loop. Sending
-may swallow the edge of a message that came in meanwhile; hence :meth:`Pump.poke`.
+A ZeroMQ socket's file descriptor is edge-triggered, so the pump reads until the socket is empty.
+It yields to the loop after `TURN_MAX` messages, so that a busy peer cannot starve other work. A
+send can consume the edge of an incoming message, so senders must call `Pump.poke`.
 """
 
 import asyncio
@@ -14,27 +13,27 @@ import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 TURN_MAX = 64
-_POLLIN = int(zmq.POLLIN)  # operations on the enum are slow
+_POLLIN = int(zmq.POLLIN)  # A plain int is much faster than the enum member.
 
 
 class Owner(Protocol):
-    """Who uses a pump. Any of these may close it."""
+    """The receiver of a pump's messages and events. Any of its callbacks may close the pump."""
 
     def on_event(self, event: int, value: int) -> None:
-        """The monitor reports a connection's change (``zmq.Event``, and its value)."""
+        """Handle a `zmq.Event` from the socket's monitor."""
 
     def on_parts(self, parts: Sequence[zmq.Frame]) -> None:
-        """One multipart message."""
+        """Handle one multipart message."""
 
     def on_idle(self) -> None:
-        """Everything that had come in before the events last reported has been given out."""
+        """Called when all messages that arrived before the last reported event are delivered."""
 
 
 class Pump:
-    """Owns ``sock`` and its monitor, and feeds ``owner`` from both."""
+    """Owns a ZeroMQ socket and its monitor, and delivers their messages and events to `owner`."""
 
     def __init__(self, sock: zmq.Socket[bytes], events: int, owner: Owner) -> None:
-        """May raise :class:`zmq.ZMQError`; ``sock`` is closed then."""
+        """If the monitor cannot be created, close `sock` and raise `zmq.ZMQError`."""
         self.sock = sock
         self._closed = False
         self._owner = owner
@@ -51,16 +50,15 @@ class Pump:
         self._queue_turn()
 
     def closed(self) -> bool:
-        """Whether it was closed; any callback of the owner may have done so."""
         return self._closed
 
     def poke(self) -> None:
-        """To be called after a send."""
+        """Check for incoming messages. Call this after each send, which may hide their wake-up."""
         if not self.closed() and self._ready(self.sock):
             self._queue_turn()
 
     def drain_events(self) -> None:
-        """Report all events up to now; after this, every accepted connection is known."""
+        """Deliver all pending monitor events, so that the owner knows every accepted connection."""
         while self._report_event():
             pass
 
@@ -72,7 +70,7 @@ class Pump:
         return True
 
     def close(self, linger_ms: int = 0) -> None:
-        """Close both sockets; what was sent may still leave within ``linger_ms``."""
+        """Close the socket and its monitor. Queued messages may still be sent for `linger_ms`."""
         if self.closed():
             return
         self._closed = True
@@ -97,14 +95,14 @@ class Pump:
         try:
             drained = self._drain()
         finally:
-            # Also after an exception of the owner: there will be no second edge for the rest.
+            # Continue even if the owner raised, because the remaining messages cause no wake-up.
             if not drained and not self.closed():
                 self._queue_turn()
 
     def _drain(self) -> bool:
         if self.closed():
             return True
-        # Bounded too: anybody who can connect causes events.
+        # Events are limited per turn too, because any client that connects causes them.
         more_events = all(self._report_event() for _ in range(TURN_MAX))
         for _ in range(TURN_MAX):
             if self.closed():

@@ -1,7 +1,7 @@
-"""What was turned away, and why: counted always, logged once.
+"""Reasons for refusing a connection or a payload, with their counters and log lines.
 
-A peer with a wrong configuration knocks every two seconds for days. Its reason is one line in
-the log; how often is in the counters and, per link, in ``mdcadm --cluster``.
+A misconfigured peer may retry every two seconds for days. Every refusal is therefore counted, but
+each reason is logged only once per source. `mdcadm --cluster` shows the counts.
 """
 
 import enum
@@ -16,30 +16,30 @@ TEXT_CHARS_MAX = 512
 
 
 class Reason(enum.StrEnum):
-    """Why something was refused; the keys of the counters."""
+    """The reason for a refusal. The values are the keys of the refusal counters."""
 
-    CLUSTER = "cluster"  # another cluster's name
-    VERSION = "version"  # no protocol version in common
-    TIMINGS = "timings"  # other timings
-    VOTERS = "voters"  # not formed yet, and another idea of who votes
-    FORMED = "formed"  # both belong to a cluster, each to one of its own
-    OWN_UUID = "own-uuid"  # our own identity at a peer
-    NAME = "name"  # not a name of our clusterips, or not the one expected there
-    ADDRESS = "address"  # a known name from an unexpected address
-    DUPLICATE = "duplicate"  # a second live node with one identity, or one name
-    GARBAGE = "garbage"  # frames that are none of ours
-    NOT_ZEROMQ = "not-zeromq"  # no ZeroMQ handshake
-    NO_HELLO = "no-hello"  # connected, and went or waited without a HELLO
-    OVERSIZE = "oversize"  # a payload above the limit
-    TOO_MANY = "too-many"  # more connections than nodes could need
-    PAYLOAD = "payload"  # refused by those above the mesh
-    RESOLVE = "resolve"  # a host name without an address
-    SYSTEM = "system"  # this host could not, e.g. out of file descriptors
-    PLAIN_TEXT = "plain-text"  # only one side uses keys
-    UNKNOWN_KEY = "unknown-key"  # a key that is not in clusterips, or is revoked
-    WRONG_KEY = "wrong-key"  # a key that is not the one of that name or UUID
-    HANDSHAKE = "handshake"  # the listener hangs up without a reason
-    BY_PEER = "by-peer"  # the peer refused us
+    CLUSTER = "cluster"  # The cluster names differ.
+    VERSION = "version"  # The nodes have no protocol version in common.
+    TIMINGS = "timings"  # The nodes' timing settings differ.
+    VOTERS = "voters"  # Before bootstrap, the nodes list different voters.
+    FORMED = "formed"  # The nodes belong to separately bootstrapped clusters.
+    OWN_UUID = "own-uuid"  # The peer has this node's UUID.
+    NAME = "name"  # The peer's name is not in clusterips, or is listed for another address.
+    ADDRESS = "address"  # A listed node connects from an unlisted address.
+    DUPLICATE = "duplicate"  # Two nodes use the same UUID or the same name.
+    GARBAGE = "garbage"  # A frame does not follow the mesh protocol.
+    NOT_ZEROMQ = "not-zeromq"  # The client did not complete a ZeroMQ handshake.
+    NO_HELLO = "no-hello"  # The peer disconnected or timed out before sending HELLO.
+    OVERSIZE = "oversize"  # A payload exceeds the size limit.
+    TOO_MANY = "too-many"  # The listener has reached its connection limit.
+    PAYLOAD = "payload"  # The codec or the core rejected a payload.
+    RESOLVE = "resolve"  # A host name does not resolve.
+    SYSTEM = "system"  # A local system call failed, for example for lack of file descriptors.
+    PLAIN_TEXT = "plain-text"  # Only one of the two nodes uses keys.
+    UNKNOWN_KEY = "unknown-key"  # The key is revoked or is not in clusterips.
+    WRONG_KEY = "wrong-key"  # The key differs from the one that clusterips lists for the node.
+    HANDSHAKE = "handshake"  # The listener keeps aborting the handshake without giving a reason.
+    BY_PEER = "by-peer"  # The peer refused this node.
 
 
 _SAME_FILE = "clusterips is the same on both nodes and each has run mdcadm --reload"
@@ -69,10 +69,7 @@ _ENDS = {
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """One reason, and a text for people that says what differs.
-
-    ``theirs`` is the peer's reason where it was the peer who refused.
-    """
+    """A reason code with a readable message. If the peer refused, `theirs` is the peer's code."""
 
     reason: Reason
     text: str
@@ -80,14 +77,14 @@ class Refusal:
 
     @property
     def ends(self) -> str:
-        """Completes "this ends when ..."."""
+        """The remedy for this refusal, worded to complete the sentence "this ends when ..."."""
         return _ENDS.get(self.theirs or self.reason, "a connection attempt succeeds")
 
 
 class Refusals:
-    """Counts refusals by reason and logs each kind once per source.
+    """Counts refusals by reason, and logs each reason once per source.
 
-    The memory of what was logged holds the last :data:`REMEMBERED_MAX` kinds.
+    Only the latest `REMEMBERED_MAX` combinations of reason and source are remembered as logged.
     """
 
     def __init__(self, log: logging.Logger) -> None:
@@ -98,7 +95,7 @@ class Refusals:
         self._said: OrderedDict[tuple[Reason, Reason | None, str], None] = OrderedDict()
 
     def note(self, refusal: Refusal, source: str) -> None:
-        """Count ``refusal``; log it unless ``source`` was refused for this reason before."""
+        """Count the refusal, and log it unless this reason was already logged for `source`."""
         self.counts[refusal.reason.value] += 1
         self.latest[refusal.reason.value] = f"{source}: {refusal.text}"[:TEXT_CHARS_MAX]
         key = (refusal.reason, refusal.theirs, source)
@@ -120,6 +117,6 @@ class Refusals:
         )
 
     def forget(self, source: str) -> None:
-        """``source`` was let in: its next refusal is news again."""
+        """Forget the refusals logged for `source`, so that its next refusal is logged again."""
         for key in [key for key in self._said if key[2] == source]:
             del self._said[key]

@@ -1,4 +1,4 @@
-"""Host names to numeric addresses, without holding up the loop or the end of the process."""
+"""Host name resolution that blocks neither the event loop nor the exit of the process."""
 
 import asyncio
 import contextlib
@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 
 def numeric(host: str) -> str | None:
-    """``host`` in its one written form if it is a numeric address, else None."""
+    """Return the canonical form of an IP address, or None if `host` is not an IP address."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -20,10 +20,10 @@ def numeric(host: str) -> str | None:
 
 
 async def resolve(host: str) -> tuple[str, ...]:
-    """The numeric addresses of ``host`` in the resolver's order; ``OSError`` if it has none.
+    """Return the IP addresses of `host` in the resolver's order. Raise `OSError` if it has none.
 
-    A name is looked up in a thread that nobody waits for at exit: a dead name server may take
-    its time, and neither ZeroMQ's I/O thread nor asyncio's executor may be caught in that.
+    The lookup runs in a daemon thread. An unresponsive name server would otherwise block ZeroMQ's
+    I/O thread, or block asyncio's executor and thereby delay the exit.
     """
     known = numeric(host)
     if known is not None:
@@ -32,16 +32,16 @@ async def resolve(host: str) -> tuple[str, ...]:
     answer: asyncio.Future[tuple[str, ...]] = loop.create_future()
     try:
         threading.Thread(target=_look_up, args=(host, loop, answer), daemon=True).start()
-    except RuntimeError as bad:  # the host has no thread left
+    except RuntimeError as bad:  # The system cannot start another thread.
         raise OSError(f"host name {host!r} cannot be looked up: {bad}") from None
     return await answer
 
 
 async def own_address(host: str, others: Iterable[str]) -> str:
-    """The numeric address to listen on for one of this node's own; others: those of its peers.
+    """Return the IP address on which to listen for `host`. `others` are the peers' hosts.
 
-    OSError if it has none, or if it is one of the loopback, where nobody else finds it: so
-    Debian's installer writes the name of a host into /etc/hosts (127.0.1.1).
+    Raise `OSError` if `host` does not resolve, or resolves only to loopback while a peer is remote.
+    The latter is common, because Debian's installer maps the host name to 127.0.1.1 in /etc/hosts.
     """
     found = await resolve(host)
     away = [address for address in found if not ipaddress.ip_address(address).is_loopback]
@@ -61,14 +61,14 @@ async def own_address(host: str, others: Iterable[str]) -> str:
 async def _is_elsewhere(host: str) -> bool:
     try:
         return not any(ipaddress.ip_address(a).is_loopback for a in await resolve(host))
-    except OSError:  # what stands for the loopback needs no name server
+    except OSError:  # A loopback name resolves without a name server, so this host is remote.
         return True
 
 
 def _look_up(
     host: str, loop: asyncio.AbstractEventLoop, answer: "asyncio.Future[tuple[str, ...]]"
 ) -> None:
-    """In its own thread: ask the system's resolver, and hand over what it said."""
+    """Resolve `host` in a worker thread, and complete `answer` in the event loop."""
     error: OSError | None = None
     hosts: tuple[str, ...] = ()
     try:
@@ -86,6 +86,6 @@ def _look_up(
         else:
             answer.set_result(hosts)
 
-    # The loop may have ended before the name server answered.
+    # The event loop may have closed before the name server answered.
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(deliver)

@@ -1,17 +1,14 @@
-"""Peers and their links: who is let in, under which identity, and who dials whom.
+"""The state of peers and links, and the rules for admitting a connection. No socket is used here.
 
-Pure bookkeeping; no socket is touched here.
-
-1. Of two nodes the one with the smaller UUID dials. Before the first HELLO no UUID is known, and
-   either may; who then learns that it has the larger one hangs up and waits to be dialled.
-2. A UUID belongs to one name, and a name to one UUID, as long as a connection lives. The same
-   identity twice is refused, unless the newcomer has the higher boot count: then the old one is
-   its past.
-3. A node is let in only under a name of clusterips, from an address of that name.
-4. A UUID that a commit has bound to one name is let in under no other one, as long as both are in
-   clusterips: it is a copy of that node's state, and would vote in its place.
-5. With keys, a node is let in only under the name that clusterips lists its key for, and not with a
-   UUID that another peer has shown.
+1. Of two nodes, the node with the smaller UUID dials. Before the first HELLO either may dial, and
+   the node that turns out to have the larger UUID disconnects and waits.
+2. While a session is up, its UUID and name belong only to each other. A second process with the
+   same identity is refused, unless its higher boot count shows that the node has restarted.
+3. A node is admitted only under a name in clusterips, and only from an address of that name.
+4. A UUID that a commit has bound to a listed name is refused under any other name. Such a node has
+   a copy of the other node's state directory, and would vote in its place.
+5. With keys, a node is admitted only under the name for which clusterips lists its key, and not
+   with a UUID that another peer has presented.
 """
 
 import asyncio
@@ -30,12 +27,12 @@ from mdcluster.mesh.tcp import NO_END, End, shown
 Address = tuple[str, int]
 
 REFUSAL_S = 60.0
-"""How long a refusal tells why there is no link: who is still refused knocks every few seconds."""
+"""How long a link's status shows its last refusal. A refused peer retries every few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One node of clusterips: its name, and (host, port) of each of its addresses, in order."""
+    """A node's clusterips entry: its name, its (host, port) for each link, and its public keys."""
 
     name: str
     addresses: tuple[Address, ...]
@@ -44,65 +41,63 @@ class Line:
 
 
 class SessionKeys(NamedTuple):
-    """The public keys that a connection was made with; both are '' in plain text."""
+    """The two public keys with which a connection was made. Both are '' in plain text."""
 
     own: str = ""
     peer: str = ""
 
     def listed(self, own_keys: tuple[str, ...], peer: Line) -> bool:
-        """Whether an established session may stay. One in plain text may, until it is replaced."""
+        """Return whether the keys are still valid. Only a revocation ends a plain-text session."""
         return not peer.revoked and (
             not self.own or (self.own in own_keys and self.peer in peer.keys)
         )
 
 
 class Session(Protocol):
-    """A connection on which HELLO was exchanged and accepted by both sides."""
+    """A connection on which both sides have sent and accepted HELLO."""
 
     @property
     def link(self) -> "Link":
-        """The link it carries."""
+        """The link that this session serves."""
 
     @property
     def greeting(self) -> Greeting:
-        """What the peer said of itself."""
+        """The contents of the peer's HELLO."""
 
     @property
     def ends(self) -> tuple[End, End]:
-        """(host, port) here and there."""
+        """The local and the remote (host, port)."""
 
     @property
     def dialled(self) -> bool:
-        """Whether we made the connection."""
+        """Whether this node opened the connection."""
 
     @property
     def keys(self) -> SessionKeys:
-        """The keys that authenticated it."""
+        """The public keys that authenticated the connection."""
 
     def send(self, frame: bytes) -> bool:
-        """Queue a frame; False if the queue is full or the connection gone. Never blocks."""
+        """Queue a frame without blocking. Return False if the queue is full or the peer is gone."""
 
     def close(self) -> None:
-        """Hang up. Reports nothing."""
+        """Close the connection without notifying the mesh."""
 
 
 class LinkState(enum.StrEnum):
-    """What a link does now."""
-
     UP = "up"
     DIALLING = "dialling"
-    WAITING = "waiting"  # for the peer, whose UUID is smaller, to dial
-    REFUSED = "refused"  # the last attempt was; it goes on trying
+    WAITING = "waiting"  # The peer has the smaller UUID, so this node waits to be dialled.
+    REFUSED = "refused"  # The last attempt was refused, and this node keeps retrying.
 
 
 @dataclass(frozen=True, slots=True)
 class LinkStatus:
-    """One link as ``mdcadm --cluster`` shows it.
+    """The status of one link, as `mdcadm --cluster` shows it.
 
-    ``node`` is empty until the first HELLO; ``local`` and ``remote`` are ``host:port``;
-    ``since_s`` is how long it has been in ``state``; ``dialled`` (by us) means something in
-    state ``up`` only; ``refusal`` is the last one since the link was up, if it is no older than
-    REFUSAL_S. Traffic counts payloads since the link was configured.
+    `node` is empty until the first HELLO. `local` and `remote` have the form `host:port`. `since_s`
+    is the time spent in `state`. `dialled` means that the link is up and this node opened it.
+    `refusal` is the latest refusal since the link was last up, and expires after `REFUSAL_S`. The
+    traffic counters count payloads since the link was configured.
     """
 
     name: str
@@ -119,21 +114,21 @@ class LinkStatus:
     bytes_out: int
     refusal: Refusal | None
     rtt_us: int | None = None
-    key: str = ""  # the peer's, if the link is up and encrypted
+    key: str = ""  # the peer's public key, if the link is up and encrypted
 
 
 class Link:
-    """Address number ``index`` of us with address number ``index`` of a peer."""
+    """The path between this node's address number `index` and the peer's address of that number."""
 
     def __init__(self, peer: "Peer", index: int) -> None:
         self.peer = peer
         self.index = index
         self.session: Session | None = None
         self.kick = asyncio.Event()
-        self.changed = asyncio.Event()  # its connections or keys; wakes the dialling task
+        self.changed = asyncio.Event()  # Wakes the dialling task when a connection or key changes.
         self.rtt_us: int | None = None
-        self.silent_ticks = 0  # of the mesh's watch, since the last frame
-        self.aborted_handshakes = 0  # in a row
+        self.silent_ticks = 0  # the number of silence checks since the last received frame
+        self.aborted_handshakes = 0  # consecutive handshakes that the listener aborted
         self.refusal: Refusal | None = None
         self._refused = False
         self._refused_s = 0.0
@@ -143,24 +138,24 @@ class Link:
 
     @property
     def address(self) -> Address:
-        """Where the peer listens for this link."""
+        """The address on which the peer listens for this link."""
         return self.peer.line.addresses[self.index]
 
     def note_refused(self, refusal: Refusal) -> None:
-        """The last attempt was refused, by us or by the peer."""
+        """Record that this node or the peer refused the last connection attempt."""
         self.refusal, self._refused = refusal, True
         self._refused_s = time.monotonic()
         self.note_state()
 
     def note_answered(self, *, forget: bool) -> None:
-        """The last attempt was not refused; ``forget`` an earlier refusal too."""
+        """Record that the last attempt was not refused. `forget` also clears `refusal`."""
         self._refused = False
         if forget:
             self.refusal = None
         self.note_state()
 
     def note_state(self) -> None:
-        """Remember when the state changed."""
+        """Recompute the link's state, and record the time if the state has changed."""
         if self.session is not None:
             state = LinkState.UP
         elif not self.peer.may_dial.is_set():
@@ -172,7 +167,6 @@ class Link:
             self._since_s = time.monotonic()
 
     def status(self) -> LinkStatus:
-        """A snapshot for people."""
         self.note_state()
         session = self.session
         local, remote = session.ends if session is not None else (NO_END, self.address)
@@ -196,7 +190,7 @@ class Link:
 
 
 class Peer:
-    """A node of clusterips other than ourselves, with the UUID learned from its last HELLO."""
+    """Another node of clusterips. `node` is the UUID from its last HELLO."""
 
     def __init__(self, line: Line, links: int) -> None:
         self.line = line
@@ -204,21 +198,22 @@ class Peer:
         self.may_dial = asyncio.Event()
         self.may_dial.set()
         self.links = tuple(Link(self, index) for index in range(links))
-        # What each of its addresses stands for; host names are filled in when looked up.
+        # Maps each listed host to its IP addresses. A host name has none until it is resolved.
         self.hosts: dict[str, tuple[str, ...]] = {
             host: (known,) if (known := numeric(host)) else () for host, _ in line.addresses
         }
-        self._first = 0  # number of the link that is used, if it is up
-        self._asked_s: float | None = None  # when it took what nothing has come back on since
+        self._first = 0  # the index of the preferred link for sending
+        self._asked_s: float | None = None  # the time of the first unanswered send on that link
 
     def heard(self, link: Link) -> None:
-        """Something came in there: that way goes what is sent from now on."""
+        """Prefer `link` for sending from now on, because a payload has just arrived on it."""
         self._first, self._asked_s = link.index, None
 
     def in_turn(self, answer_ms: int) -> list[Link]:
-        """The links that are up, for a payload: the first one, or else the next.
+        """Return the links that are up, in the order in which to try them for a payload.
 
-        A cut cable ends no connection for seconds; by then its node would count as dead.
+        After `answer_ms` without a reply, the next link becomes the first. TCP takes seconds to
+        notice a cut cable, and by then the node would count as dead.
         """
         links = (*self.links[self._first :], *self.links[: self._first])
         up = [link for link in links if link.session is not None]
@@ -232,22 +227,22 @@ class Peer:
 
     @property
     def live(self) -> "Session | None":
-        """Its first live session."""
+        """The peer's first established session, or None if all its links are down."""
         return next((link.session for link in self.links if link.session is not None), None)
 
     def is_at(self, host: str) -> bool:
-        """Whether a numeric address is one of its own; a connection's end comes without zone."""
+        """Return whether the IP address `host` belongs to the peer, ignoring IPv6 zones."""
         own = {known.partition("%")[0] for hosts in self.hosts.values() for known in hosts}
         return numeric(host) in own
 
     def unresolved(self) -> tuple[str, ...]:
-        """Its addresses that are names."""
+        """Return the peer's hosts that are listed by name rather than by IP address."""
         return tuple(host for host in self.hosts if numeric(host) is None)
 
 
 @dataclass(slots=True)
 class Roster:
-    """All peers by name, and the rules of admission. owner: the name a UUID is bound to, or ''."""
+    """All peers by name, and the admission rules. `owner` maps a UUID to its committed name."""
 
     me: Greeting
     owner: Callable[[str], str] = lambda _node: ""
@@ -256,7 +251,6 @@ class Roster:
     own_keys: tuple[str, ...] = ()
 
     def sessions(self) -> Iterator[Session]:
-        """Every live session."""
         for peer in self.peers.values():
             for link in peer.links:
                 if link.session is not None:
@@ -266,17 +260,17 @@ class Roster:
         return next((peer for peer in self.peers.values() if key in peer.line.keys), None)
 
     def outdated(self, session: Session) -> bool:
-        """Whether clusterips has newer keys than the session was made with."""
+        """Return whether clusterips lists newer keys than the session uses."""
         theirs = session.link.peer.line.keys
         return self.key is not None and session.keys != (self.key.public, *theirs[-1:])
 
     def authenticate(self, greeting: Greeting, keys: SessionKeys) -> Refusal | None:
-        """Why a new connection with these keys may not speak as this node."""
+        """Return a refusal unless `keys` entitle the connection to the identity in `greeting`."""
         if self.key is None:
             return None
         if not keys.own:
             return Refusal(Reason.PLAIN_TEXT, f"node {self.me.hello.name!r} requires keys")
-        if keys.own not in self.own_keys:  # removed by a reload during the handshake
+        if keys.own not in self.own_keys:  # A reload removed the key during the handshake.
             return unknown_key(keys.own)
         hello, owner = greeting.hello, self.key_owner(keys.peer)
         if owner is None:
@@ -284,7 +278,7 @@ class Roster:
         if owner.line.name != hello.name:
             text = f"node {hello.name!r} uses the key of {owner.line.name!r}"
             return Refusal(Reason.WRONG_KEY, text)
-        if self.owner(hello.node) == hello.name:  # a commit outweighs what others have shown
+        if self.owner(hello.node) == hello.name:  # A commit overrides other peers' UUID claims.
             return None
         for other in self.peers.values():
             if other is not owner and other.node == hello.node:
@@ -295,9 +289,9 @@ class Roster:
     def admit(
         self, greeting: Greeting, index: int, *, host: str = "", dialled: Link | None = None
     ) -> Link | Refusal:
-        """The link a node may use, or why it may use none.
+        """Return the link that the greeting's sender may use, or a refusal.
 
-        ``host`` is where an accepted connection came from; ``dialled`` the link we dialled.
+        `host` is the source of an accepted connection. `dialled` is the link of an outgoing one.
         """
         hello = greeting.hello
         name = hello.name
@@ -352,7 +346,7 @@ class Roster:
         return Refusal(Reason.OWN_UUID, f"the address of {whose} in clusterips is our own")
 
     def duplicate(self, greeting: Greeting, peer: Peer) -> Refusal | None:
-        """Why this identity cannot be a second one beside those that are live."""
+        """Return a refusal if the greeting's UUID or name conflicts with an established session."""
         hello = greeting.hello
         for session in self.sessions():
             other = session.greeting
@@ -381,14 +375,14 @@ class Roster:
         return None
 
     def readmit(self, greeting: Greeting, link: Link) -> Refusal | None:
-        """Why it may not open this link, or not any more: clusterips may have been read again."""
+        """Return a refusal if a reload has removed the peer, or its identity is already in use."""
         name = greeting.hello.name
         if self.peers.get(name) is not link.peer:
             return Refusal(Reason.NAME, f"node {name!r} is not in clusterips any more")
         return self.duplicate(greeting, link.peer)
 
     def learn(self, peer: Peer, node: str) -> bool:
-        """Note a peer's UUID; True if it is for us to dial it."""
+        """Record the peer's UUID, and return whether this node is the dialling side."""
         peer.node = node
         if self.me.hello.node < node:
             peer.may_dial.set()

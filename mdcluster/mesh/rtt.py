@@ -1,6 +1,6 @@
-"""A link's round-trip time, from PING and PONG frames.
+"""Measurement of a link's round-trip time with PING and PONG frames.
 
-TCP_INFO would not do: on a quiet link the kernel's estimate is dominated by delayed ACKs.
+TCP_INFO is unsuitable, because delayed ACKs dominate the kernel's estimate on a quiet link.
 """
 
 import time
@@ -8,7 +8,7 @@ from typing import Final
 
 PING, PONG = b"\x05", b"\x06"
 SINCE_VERSION: Final = 3
-"""Older peers would count these frames as garbage."""
+"""The first protocol version with PING and PONG. Older peers would count them as garbage."""
 
 
 def ping_frame() -> bytes:

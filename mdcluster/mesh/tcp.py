@@ -1,7 +1,7 @@
-"""The TCP connection under a ZeroMQ one: its two ends, and hanging it up. Listening too early.
+"""Direct operations on the TCP sockets underneath ZeroMQ.
 
-A ROUTER has no call that closes one of its connections. Linux lets the process shut down the
-connection through a second descriptor; ZeroMQ then sees an ordinary end of file.
+A ROUTER has no call that closes a single connection. `hang_up` therefore shuts the connection down
+through a duplicate descriptor, and ZeroMQ sees an ordinary end of file.
 """
 
 import errno
@@ -18,7 +18,7 @@ IP_FREEBIND = 15  # linux/in.h
 
 
 def _second(fd: int) -> socket.socket | None:
-    """Another descriptor of the same socket; None where ``fd`` is no open socket any more."""
+    """Return a duplicate of socket `fd`, or None if `fd` is no longer an open socket."""
     try:
         copy = os.dup(fd)
     except OSError:
@@ -31,7 +31,7 @@ def _second(fd: int) -> socket.socket | None:
 
 
 def ends_of(fd: int) -> tuple[End, End]:
-    """The local and the remote (host, port); empty ones when the connection is gone."""
+    """Return the local and remote (host, port), or `NO_END` twice if the connection is gone."""
     copy = _second(fd)
     if copy is None:
         return NO_END, NO_END
@@ -46,10 +46,9 @@ def ends_of(fd: int) -> tuple[End, End]:
 
 
 def hang_up(fd: int, ends: tuple[End, End]) -> None:
-    """Shut down the connection ``fd`` had when its ``ends`` were read.
+    """Shut down the connection on `fd`, provided that its endpoints still equal `ends`.
 
-    ZeroMQ's thread may have closed it, and the kernel given its number to something else: unless
-    both ends are still the same, nothing is touched.
+    ZeroMQ's thread may have closed the descriptor, and the kernel may have reused its number.
     """
     if NO_END in ends:
         return
@@ -61,11 +60,11 @@ def hang_up(fd: int, ends: tuple[End, End]) -> None:
             if (copy.getsockname()[:2], copy.getpeername()[:2]) == ends:
                 copy.shutdown(socket.SHUT_RDWR)
         except OSError:
-            return  # it ended by itself
+            return  # The connection has already ended.
 
 
 def is_here(host: str) -> bool:
-    """Whether this host has a numeric address, as far as binding it shows."""
+    """Return whether the IP address is configured on this host, judging by a test bind."""
     family, address = _of(host, 0)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         try:
@@ -76,9 +75,9 @@ def is_here(host: str) -> bool:
 
 
 def absent_of(name: str, hosts: Sequence[str]) -> list[str]:
-    """Which of a node's own addresses this host lacks, in words; MeshError if that is all of them.
+    """Return a warning for each of the node's addresses that is not configured on this host.
 
-    A broken network card must not end the use of the other one.
+    Raise `MeshError` only if all are missing: one broken network card must not disable the others.
     """
     absent = [host for host in hosts if not is_here(host)]
     texts = [f"address {host} of node {name!r} is not configured on this host" for host in absent]
@@ -88,8 +87,10 @@ def absent_of(name: str, hosts: Sequence[str]) -> list[str]:
 
 
 def listen_early(host: str, port: int, backlog: int, *, share: bool = False) -> int:
-    """The descriptor of a socket that listens on an address which this host may get yet: ip(7),
-    IP_FREEBIND. OSError if it cannot. share: beside an earlier such socket, during a key change."""
+    """Return a listening descriptor, even if the address is not configured yet (IP_FREEBIND).
+
+    `share` binds beside an existing listener, as a key change requires. A failure raises `OSError`.
+    """
     family, address = _of(host, port)
     with socket.socket(family, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_IP, IP_FREEBIND, 1)
@@ -97,20 +98,20 @@ def listen_early(host: str, port: int, backlog: int, *, share: bool = False) -> 
         sock.setblocking(False)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, share)
         sock.bind(address)
-        # Only after the first bind, so that a second daemon still gets EADDRINUSE.
+        # Enable SO_REUSEPORT only after binding, so that a second daemon still gets EADDRINUSE.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         sock.listen(backlog)
         return sock.detach()
 
 
 def _of(host: str, port: int) -> tuple[int, Any]:
-    """Family and address as the socket module takes them."""
+    """Return the address family and the socket address for an IP address and a port."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
     return found[0][0], found[0][4]
 
 
 def shown(end: End) -> str:
-    """An end as people write it."""
+    """Format an endpoint as `host:port`, with brackets around an IPv6 address."""
     host, port = end
     if end == NO_END:
         return ""

@@ -1,6 +1,7 @@
-"""The ZAP handler (ZeroMQ RFC 27): decides which client keys may complete a CURVE handshake.
+"""The ZAP handler (ZeroMQ RFC 27), which decides which client keys may complete a CURVE handshake.
 
-It reports the key as the connection's User-Id, which admission compares with the name in HELLO.
+The handler stores the key as the connection's User-Id. `Roster.authenticate` later checks that the
+key belongs to the name in HELLO.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,7 +16,7 @@ ENDPOINT: Final = "inproc://zeromq.zap.01"
 
 
 class ZapHandler:
-    """Serves every listener of ``context``; ``allow(key, host)`` decides."""
+    """Authenticates the clients of all listeners in `context` by calling `allow(key, host)`."""
 
     def __init__(
         self, context: "zmq.Context[zmq.Socket[bytes]]", allow: Callable[[str, str], bool]
@@ -35,7 +36,7 @@ class ZapHandler:
         self._pump.sock.send_multipart(reply, zmq.NOBLOCK)
 
     def on_event(self, event: int, value: int) -> None:
-        """No events are monitored."""
+        """Do nothing, because the handler subscribes to no monitor events."""
 
     def on_idle(self) -> None:
-        """Nothing is deferred."""
+        """Do nothing, because the handler answers each request at once."""

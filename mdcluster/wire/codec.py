@@ -1,15 +1,15 @@
-"""A closed set of frozen dataclasses to bytes and back, everything checked.
+"""A validating codec for a fixed set of frozen dataclasses.
 
 >>> codec = Codec([Heartbeat, Vote])
 >>> codec.decode(codec.encode(Heartbeat(term=3)))
 Heartbeat(term=3)
 
-A message is a msgpack array of the class name and its fields in order (see
-:mod:`mdcluster.wire.schema`). The name, not a number, is the tag: classes may be added or moved
-without a change of what others mean, and a refusal can say what it met.
+A message is a msgpack array of the class name and the fields in order (see `schema.py`). Because
+the tag is a name and not a number, classes can be added or reordered without affecting the others,
+and an error can name the class that it found.
 
-The bytes are canonical: each object has one encoding, and no other is accepted
-(``encode(decode(x)) == x`` for every accepted ``x``), so that bytes may be compared and hashed.
+The encoding is canonical: `encode(decode(x)) == x` for every accepted `x`. Encoded objects can
+therefore be compared and hashed.
 """
 
 from collections.abc import Sequence
@@ -21,17 +21,17 @@ from mdcluster.wire import schema
 from mdcluster.wire.errors import LevelError, SchemaError, WireError
 
 SIZE_MAX_BYTES = 2 * 1024 * 1024
-"""The largest there is, one part of a vote with as many members and nodes as there may be,
-has 1.7 MiB (tests/unit/runtime/test_sizes.py)."""
+"""The limit for one encoded object. The largest message, one part of a vote in a cluster of maximum
+size, has 1.7 MiB (tests/unit/runtime/test_sizes.py)."""
 
 T = TypeVar("T")
 
 
 class Codec:
-    """Encodes and decodes the given classes, and refuses everything else.
+    """Encodes and decodes the given classes, and rejects everything else.
 
-    ``size_max_bytes`` bounds one encoded object. Made once, at import: deriving the schema takes
-    milliseconds; a class that cannot travel raises :class:`~mdcluster.wire.errors.SchemaError`.
+    Create a codec once, at import, because compiling its schema takes milliseconds. A class that
+    cannot be encoded raises `SchemaError`. `size_max_bytes` limits one encoded object.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class Codec:
         size_max_bytes: int = SIZE_MAX_BYTES,
         level: int = schema.INT_MAX,
     ) -> None:
-        """level: read and write exactly what a program of that feature level does."""
+        """`level` makes the codec read and write exactly the format of that feature level."""
         if not classes:
             raise SchemaError("a codec needs at least one class")
         compiler = schema.Compiler(level)
@@ -51,7 +51,7 @@ class Codec:
         self._size_max_bytes = size_max_bytes
 
     def encode(self, obj: object) -> bytes:
-        """The canonical bytes of ``obj``; :class:`WireError` where a value breaks the schema."""
+        """Return the canonical encoding of `obj`. Raise `WireError` if it violates the schema."""
         try:
             data: bytes = msgpack.packb(self._shape.encode(obj))
         except schema.Mismatch as bad:
@@ -65,7 +65,7 @@ class Codec:
         return data
 
     def decode(self, data: bytes) -> object:
-        """The object in ``data``; :class:`WireError` for anything that is not exactly one."""
+        """Decode `data`. Raise `WireError` unless it holds exactly one valid object."""
         if len(data) > self._size_max_bytes:
             raise WireError(f"message: {len(data)} bytes, at most {self._size_max_bytes} accepted")
         raw = _unpack(data)
@@ -77,7 +77,7 @@ class Codec:
             raise WireError(f"{name}{bad}") from None
 
     def decode_as(self, cls: type[T], data: bytes) -> T:
-        """Like :meth:`decode`, where only one class of the set can be meant."""
+        """Decode `data`, and raise `WireError` unless the result is an instance of `cls`."""
         obj = self.decode(data)
         if not isinstance(obj, cls):
             raise WireError(f"message: expected a {cls.__name__}, got a {type(obj).__name__}")
@@ -85,10 +85,10 @@ class Codec:
 
 
 def _unpack(data: bytes) -> Any:
-    """One msgpack value in its shortest form and nothing behind it.
+    """Unpack exactly one msgpack value, which must be in its shortest form.
 
-    Packing it again finds in one step what msgpack lets pass: longer forms of a number or a
-    length, duplicate keys. Errors of msgpack derive from ValueError.
+    msgpack accepts non-canonical input, such as an overlong number or length. Packing the value
+    again and comparing the bytes detects all such cases. msgpack's errors derive from `ValueError`.
     """
     try:
         raw = msgpack.unpackb(

@@ -1,18 +1,18 @@
-"""What goes wrong between objects and bytes."""
+"""The exceptions of the codec."""
 
 from mdcluster.errors import MdclusterError
 
 
 class WireError(MdclusterError):
-    """Bytes that are no message of ours, or an object that cannot become one.
+    """The bytes are not a valid message, or an object cannot be encoded.
 
-    The text begins with the path to the value at fault, as in
-    ``Replicate.entry.members[3].state: expected one of 'active', 'spare', got 'x'``.
+    The error text begins with the path of the offending value, as in
+    `Replicate.entry.members[3].state: expected one of 'active', 'spare', got 'x'`.
     """
 
 
 class SchemaError(WireError):
-    """A class that cannot be put on the wire: a mistake in the program, found at import."""
+    """A class has no wire encoding. This is a programming error, and is raised at import."""
 
 
 class LevelError(WireError):

@@ -1,27 +1,24 @@
-"""Type hints, compiled once into the functions that encode and decode each type.
+"""The compiler that turns type hints into encoding and decoding functions.
 
-A :class:`Shape` is a pair of functions between a value of the program and the plain value
-msgpack carries (None, bool, int, str, bytes, list). What is on the wire:
+A `Shape` converts between a Python value and the plain value that msgpack carries:
 
-===========================  =======================================================
-``int``                      integer, -2**63 .. 2**64 - 1 (a bool is no int)
-``Annotated[int, "u32"]``    integer, 0 .. 2**32 - 1
-``bool`` ``str`` ``bytes``   itself; str <= 1024 UTF-8 bytes, bytes <= 64 KiB
-``Annotated[str, "cut"]``    words for people: a str, cut to what may be sent when encoded
-``Enum``                     the member's value (str or int)
-``Literal``                  the value (str, int, bool or None)
-``X | None``                 nil or X
-``tuple[X, ...]``            array, at most 4096 items
-``tuple[X, Y]``              array of exactly these
-frozen dataclass             array of its fields in order
-``A | B`` of dataclasses     array of the class name, then the fields
-===========================  =======================================================
+    int                      integer, -2**63 .. 2**64 - 1 (a bool is rejected)
+    Annotated[int, "u32"]    integer, 0 .. 2**32 - 1
+    bool, str, bytes         unchanged; str <= 1024 UTF-8 bytes, bytes <= 64 KiB
+    Annotated[str, "cut"]    human-readable str, which the encoder truncates to the limit
+    Enum                     the member's value (str or int)
+    Literal                  the value (str, int, bool or None)
+    X | None                 nil or X
+    tuple[X, ...]            array of at most 4096 items
+    tuple[X, Y]              array of exactly these items
+    frozen dataclass         array of the fields in order
+    A | B of dataclasses     array of the class name and the fields
 
-A field with ``since`` in its metadata was added later (:mod:`mdcluster.core.features`). Such fields
-are left off the end while they have their defaults, which gives the bytes of the older record.
+A field with `since` in its metadata was added at a later feature level (`mdcluster.core.features`).
+Such trailing fields are omitted while they have their defaults, which gives the older encoding.
 
-Both directions check the same rules, so that nothing is sent which the other side must
-refuse. Classes that contain themselves are refused: nesting is finite by construction.
+Encoders and decoders enforce the same rules, so a node never sends a value that its peer must
+reject. Recursive classes are not allowed, which bounds the nesting depth.
 """
 
 import dataclasses
@@ -53,7 +50,7 @@ Convert = Callable[[Any], Any]
 
 
 class Mismatch(Exception):
-    """A value that does not fit its shape; the path to it grows while the stack unwinds."""
+    """A value does not match its type. `steps` collects the value's path as the stack unwinds."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -61,7 +58,6 @@ class Mismatch(Exception):
         self.steps: list[str] = []
 
     def __str__(self) -> str:
-        """The path below the message, and what was expected there."""
         return f"{''.join(reversed(self.steps))}: {self.text}"
 
 
@@ -70,14 +66,14 @@ class TooNew(Mismatch):
 
 
 class Shape(NamedTuple):
-    """How values of one type travel; both functions raise :class:`Mismatch`."""
+    """The encoder and the decoder of one type. Both raise `Mismatch` for an invalid value."""
 
     encode: Convert
     decode: Convert
 
 
 def describe(value: object) -> str:
-    """A short, bounded description of a value that may come from anywhere."""
+    """Describe an untrusted value for an error message, in a bounded number of characters."""
     if value is None or isinstance(value, bool):
         return repr(value)
     if isinstance(value, int):
@@ -90,7 +86,7 @@ def describe(value: object) -> str:
 
 
 def _same(check: Convert) -> Shape:
-    """A type that is the same on both sides."""
+    """Return the shape of a type that needs validation but no conversion."""
     return Shape(check, check)
 
 
@@ -134,12 +130,12 @@ def _check_str(value: Any) -> Any:
 
 
 def _cut(value: Any) -> Any:
-    """Words are made of paths and of other nodes' words: too long ones must not keep one silent."""
+    """Truncate a human-readable text, so that a long path cannot make a message unsendable."""
     if isinstance(value, str):
-        value = str(value)  # a Reason travels as its text
+        value = str(value)  # A `str` subclass such as `Reason` is sent as plain text.
     if type(value) is not str or (value.isascii() and len(value) <= STR_MAX_BYTES):
         return _check_str(value)
-    data = value.encode(errors="replace")  # lone surrogates: bytes of a path that are no text
+    data = value.encode(errors="replace")  # A path that is not UTF-8 contains lone surrogates.
     if len(data) > STR_MAX_BYTES:
         data = data[: STR_MAX_BYTES - 3] + b"..."
     return data.decode(errors="ignore")
@@ -170,7 +166,7 @@ def _choice(values: Sequence[Any]) -> str:
 
 def _enum_shape(cls: type[enum.Enum], where: str) -> Shape:
     members = {(type(m.value), m.value): m for m in cls}
-    # IntEnum and StrEnum values are plain int and str; anything else has no canonical form.
+    # Only int and str values, as in `IntEnum` and `StrEnum`, have a canonical encoding.
     if not members or any(kind not in {int, str} for kind, _ in members):
         raise SchemaError(f"{where}: the values of enum {cls.__name__} must be str or int")
     expected = _choice([m.value for m in cls])
@@ -218,7 +214,7 @@ def _optional_shape(inner: Shape) -> Shape:
 
 
 def _items(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
-    """Every item of a list or tuple through ``convert``."""
+    """Return a converter that applies `convert` to each item of a variable-length sequence."""
 
     def run(values: Any) -> Any:
         if not isinstance(values, source):
@@ -238,7 +234,7 @@ def _items(convert: Convert, source: type[Any], target: type[Any]) -> Convert:
 
 
 def _fixed(converts: tuple[Convert, ...], source: type[Any], target: type[Any]) -> Convert:
-    """A tuple of exactly these types."""
+    """Return a converter for a fixed-length sequence, with one item for each of `converts`."""
 
     def run(values: Any) -> Any:
         if not isinstance(values, source) or len(values) != len(converts):
@@ -256,17 +252,17 @@ def _fixed(converts: tuple[Convert, ...], source: type[Any], target: type[Any]) 
 
 
 class Record(NamedTuple):
-    """One dataclass, compiled: its fields to and from a list."""
+    """A compiled dataclass, with the functions that convert its fields to and from a list."""
 
     cls: type
     name: str
     width: int
     pack: Callable[[Any], list[Any]]
-    unpack: Callable[[list[Any], int], Any]  # the list, and where in it the fields begin
+    unpack: Callable[[list[Any], int], Any]  # The int is the list index of the first field.
 
 
 def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> Record:
-    """least: how many fields every encoding has."""
+    """Compile a dataclass. `least` is the number of fields that every encoding must contain."""
     names = tuple(shapes)
     width = len(names)
     encodes = tuple((name, shape.encode) for name, shape in shapes.items())
@@ -296,14 +292,14 @@ def _record(cls: type, shapes: dict[str, Shape], keyword: bool, least: int) -> R
         try:
             return cls(**dict(zip(names, out, strict=False))) if keyword else cls(*out)
         except (ValueError, AssertionError, MdclusterError) as bad:
-            # The class's own __post_init__ refused values that have the right types.
+            # The values have the right types, but the class's `__post_init__` rejected them.
             raise Mismatch(f"refused by {cls.__name__}: {bad}") from None
 
     return Record(cls, cls.__name__, width, pack, unpack)
 
 
 def _grown(record: Record, least: int, level: int) -> Record:
-    """A record with added fields, or an added class, as `level` knows it."""
+    """Adapt a record to feature level `level`, if its class or some fields were added later."""
     fields = dataclasses.fields(record.cls)
     since = getattr(record.cls, "SINCE", 0)
     required = [f for f in fields[record.width :] if not f.metadata["optional"]]
@@ -347,7 +343,7 @@ def _record_shape(record: Record) -> Shape:
 
 
 def union_shape(records: Sequence[Record]) -> Shape:
-    """One of several dataclasses: an array of the class name, then the fields."""
+    """Return the shape of a union of dataclasses: an array of the class name and the fields."""
     by_cls = {record.cls: (record.name, record.pack) for record in records}
     by_name = {record.name: record.unpack for record in records}
     expected = "one of " + ", ".join(sorted(by_name)[:8]) + (" ..." if len(by_name) > 8 else "")
@@ -372,7 +368,7 @@ def union_shape(records: Sequence[Record]) -> Shape:
 
 
 class Compiler:
-    """Derives shapes from type hints; each dataclass once."""
+    """Compiles type hints into shapes, and caches the result for each dataclass."""
 
     def __init__(self, level: int = INT_MAX) -> None:
         self._level = level
@@ -380,7 +376,7 @@ class Compiler:
         self._open: list[type] = []
 
     def record(self, cls: type) -> Record:
-        """The compiled form of a frozen dataclass; :class:`SchemaError` if it cannot have one."""
+        """Compile a frozen dataclass. Raise `SchemaError` if the class has no wire encoding."""
         done = self._records.get(cls)
         if done is not None:
             return done
@@ -411,7 +407,7 @@ class Compiler:
         return done
 
     def shape(self, hint: Any, where: str) -> Shape:
-        """The shape of any supported type hint."""
+        """Compile a type hint. `where` names the field in a `SchemaError`."""
         while isinstance(hint, NewType):
             hint = hint.__supertype__
         if hint in _SCALARS:
@@ -440,7 +436,7 @@ class Compiler:
         return inner if len(rest) == len(hints) else _optional_shape(inner)
 
     def union(self, records: Sequence[Record], where: str) -> Shape:
-        """Tagged alternatives; their names must differ."""
+        """Return the shape of a tagged union. The class names are the tags, and must be unique."""
         names = [record.name for record in records]
         twice = sorted({name for name in names if names.count(name) > 1})
         if twice:
