@@ -1,19 +1,20 @@
-"""Fencing by a fence agent: an executable that switches a host off, and can tell that it is.
+"""Fencing by a fence agent, an external program that powers a host off and reports its state.
 
-The interface is that of https://github.com/ClusterLabs/fence-agents (doc/FenceAgentAPI.md):
-options as `name=value` lines on standard input (never on the command line, where everybody
-could read them), action=off, then action=status; exit codes 0: done (status: on), 1: failed,
-2: status: off.
+The interface is ClusterLabs' (https://github.com/ClusterLabs/fence-agents, doc/FenceAgentAPI.md).
+Options go to standard input as `name=value` lines, because any user can read a command line. The
+exit code is 0 for success (or status "on"), 1 for failure, and 2 for status "off".
 
-Rules of this file:
+A fence is confirmed only when the right host is off and its last writes have landed:
 
-* only a host that has options of its own in the settings is switched off: with those of another,
-  or with none, an agent might switch off anything, and confirm the fence of a running host;
-* the agent's `delay` is served here, where a node that returns can still be spared. A run that
-  has started is never taken back: the core keeps the node out until it ends;
-* a success is remembered and not repeated; then what the host sent is waited for (settle_ms). It
-  counts no more once that life may have been heard since: the agent was wrong;
-* an agent that failed is tried again after a pause that doubles.
+* Only a host with its own section in the settings is powered off. With missing or borrowed options,
+  the agent could power off another host and confirm the fence of a host that still runs.
+* `action=off` must succeed and, with `verify`, `action=status` must then report "off".
+* The provider then waits `settle_ms` for writes in flight. If the incarnation may have been heard
+  after the power-off, the agent was wrong, and its result is discarded.
+* The provider waits out the agent's `delay` option itself, so that a returning node is spared. A
+  started run cannot be taken back, so the core keeps the node out until the run ends.
+
+A failed agent is retried with exponential backoff.
 """
 
 import asyncio
@@ -40,11 +41,11 @@ PAUSE_MIN_MS = 2_000
 PAUSE_MAX_MS = 60_000
 LIVES_MAX = 256
 RUNS = 3
-"""Deadlines that one attempt may take: off; a status, asked for until then; the last of these."""
+"""An attempt lasts at most this many run deadlines: power-off, status polling and a last poll."""
 END_S = 5.0
-"""How long it may take, beyond them, to kill an agent and everything it started."""
+"""The time allowed after an attempt's deadlines for killing the agent and its child processes."""
 QUIET_MS = 2_000
-"""A node that answered during the run must be seen to fall silent, whatever settle_ms is."""
+"""The minimum settle time for a node that answered during the agent's run, to see it go silent."""
 
 
 @dataclass(slots=True)
@@ -57,12 +58,15 @@ class _Failed:
 @dataclass(frozen=True, slots=True)
 class _Off:
     at_ms: int
-    heard_ms: int  # of the request that led to it
+    heard_ms: int  # `Fence.heard_ms` of the request that caused the power-off
 
 
 class AgentFence:
-    """Switches hosts off. settle_ms: until nothing can land of what they sent before; a function
-    where that can change. inspect: read the agent's metadata before using it."""
+    """The fence provider that powers hosts off with a fence agent.
+
+    `settle_ms` is how long a host's writes can still land after its power-off, or a function that
+    returns this time. With `inspect`, the agent's metadata is checked before its first use.
+    """
 
     name = "agent"
 
@@ -95,13 +99,13 @@ class AgentFence:
         return (self._metadata or Metadata()).deadline_ms(self._agent, name) / 1000
 
     async def metadata(self) -> Metadata | None:
-        """Read once; None while the agent cannot be run."""
+        """Return the agent's cached metadata, or None while the agent cannot be run."""
         if self._metadata is None:
             self._metadata = await read_metadata(self._agent.command) or self._metadata
         return self._metadata
 
     def inherit(self, old: "AgentFence") -> None:
-        """After a reload: keep what is known about the nodes whose options have not changed."""
+        """After a reload, take over the metadata and status results that are still valid."""
         before, now = old._agent, self._agent
         same = {
             x for x in now.nodes.keys() & before.nodes if now.options_of(x) == before.options_of(x)
@@ -115,7 +119,7 @@ class AgentFence:
     async def monitor(
         self, connected: Callable[[], Collection[str]], term: Callable[[], int]
     ) -> None:
-        """Until cancelled; see monitor.py."""
+        """Run an `AgentMonitor`, which checks the agent against running nodes, until cancelled."""
         metadata = await self.metadata() or Metadata()
         if self._agent.verify and not metadata.refusal(self._agent):
             inherited = self._monitor
@@ -127,7 +131,7 @@ class AgentFence:
             await self._monitor.run()
 
     async def status(self, name: str) -> Outcome:
-        """Changes nothing."""
+        """Ask the agent for a host's power state, without changing that state."""
         return await self._run(name, "status")
 
     async def fence(self, ask: Fence) -> Confirmed | Waits:
@@ -143,12 +147,15 @@ class AgentFence:
         self._failed.pop(ask.life, None)
         _make_room(self._off)
         self._off[ask.life] = _Off(self._clock_ms(), ask.heard_ms)
-        if self._agent.action == "reboot":  # the fence holds whether or not this succeeds
+        if self._agent.action == "reboot":  # The fence is valid even if the power-on fails.
             self._powering_on[ask.name] = asyncio.create_task(self._run_logged(ask.name, "on"))
         return self._settle(ask)
 
     def _may_have_spoken(self, ask: Fence) -> bool:
-        """Since it was called off; a daemon that has just come may be that of the next life."""
+        """Return whether the incarnation may have been heard after its reported power-off.
+
+        A restart or a closed daemon does not count, since the sender may be the next incarnation.
+        """
         off = self._off.get(ask.life)
         heard = off is not None and ask.heard_ms > off.at_ms
         return heard and ask.succeeded_ms == NEVER and not ask.closed
@@ -172,7 +179,11 @@ class AgentFence:
         return None
 
     async def _untrusted(self, ask: Fence) -> Waits | None:
-        """After a check that took time, the core must ask again: the node may have returned."""
+        """Return `Waits` unless the agent can be trusted to fence this node right now.
+
+        Even a successful check returns `Waits` if it ran the agent, since the node may have
+        returned in the meantime and the core must decide again.
+        """
         command = self._agent.command
         if self._metadata is None:
             if await self.metadata() is None:
@@ -209,7 +220,7 @@ class AgentFence:
         return Waits(why)
 
     async def _switch_off(self, name: str) -> str:
-        """'' if the host is off for certain, else what went wrong."""
+        """Power the host off. Return '' if that is confirmed, or else an error message."""
         command = self._agent.command
         off = await self._run_logged(name, "off")
         if off.code != 0:
@@ -220,7 +231,7 @@ class AgentFence:
         return f"{command.name} does not report {name} as off: status: {status.told}"
 
     async def _until_off(self, name: str) -> Outcome:
-        """Asked until it is "off": that may take a moment, and to ask changes nothing."""
+        """Poll the status until it is "off" or the deadline passes. A power-off takes time."""
         asking = AsyncRetrying(
             retry=retry_if_result(lambda status: status.code != STATUS_OFF),
             wait=wait_exponential(multiplier=0.1, max=2),

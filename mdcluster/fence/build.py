@@ -1,4 +1,4 @@
-"""The fence providers that the settings ask for, in their order."""
+"""Construction, validation and description of the configured fence providers."""
 
 import os
 import subprocess
@@ -16,7 +16,7 @@ from mdcluster.fence.provider import FenceProvider, Observer
 def providers(
     settings: Settings, observer: Observer | None = None, reservation: FenceProvider | None = None
 ) -> list[FenceProvider]:
-    """Makes nothing, opens nothing. reservation: only a running daemon can make that one."""
+    """Return the configured providers in order. Only a running daemon can supply `reservation`."""
     makers: dict[str, Callable[[], FenceProvider | None]] = {
         "reservation": lambda: reservation,
         "reboot": lambda: RebootFence(settings.timing),
@@ -36,10 +36,9 @@ def _agent(settings: Settings, observer: Observer | None) -> AgentFence:
 
 
 def settle_ms(settings: Settings) -> int:
-    """How long what a host sent may still land after it was switched off.
+    """Return how long a host's writes can still land after the agent has powered the host off.
 
-    By default as long as after any other end: the power of a host says nothing of the queue of
-    a device.
+    The default is `Timing.landed_ms`, because a power-off does not empty a device's command queue.
     """
     agent = settings.fence.agent
     if agent is None or agent.settle_ms is None:
@@ -48,11 +47,7 @@ def settle_ms(settings: Settings) -> int:
 
 
 def check_names(settings: Settings, names: Iterable[str]) -> None:
-    """The hosts that the agent may switch off are lines of clusterips.
-
-    Raises:
-        ConfigError: there is another name among them.
-    """
+    """Raise `ConfigError` if `[fence.agent.nodes]` lists a node that is not among `names`."""
     known = sorted(names)
     for name in settings.fence.agent.nodes if settings.fence.agent is not None else ():
         if name not in known:
@@ -63,7 +58,7 @@ def check_names(settings: Settings, names: Iterable[str]) -> None:
 
 
 def absent(settings: Settings) -> Iterator[str]:
-    """What is named for fencing and will not do; else the first dead node would show it."""
+    """Yield the problems of this host that would make its watchdog or fence agent ineffective."""
     watchdog, agent = settings.fence.watchdog, settings.fence.agent
     if watchdog is not None:
         yield from _kept_alive()
@@ -72,8 +67,9 @@ def absent(settings: Settings) -> Iterator[str]:
 
 
 def _kept_alive() -> Iterator[str]:
-    """Where systemd lets a host write on that its watchdog should have reset by then."""
-    if systemd_property("RebootWatchdogUSec") not in ("", "0"):  # by default systemd takes it over
+    """Yield a warning for each systemd setting that lets the host outlive its watchdog timeout."""
+    # By default, systemd takes over the watchdog during a reboot.
+    if systemd_property("RebootWatchdogUSec") not in ("", "0"):
         yield (
             "[fence] watchdog: systemd keeps feeding it during a reboot, while other nodes "
             "consider this host fenced; set RebootWatchdogSec=off in /etc/systemd/system.conf "
@@ -87,7 +83,7 @@ def _kept_alive() -> Iterator[str]:
 
 
 def systemd_property(name: str, *unit: str) -> str:
-    """A property of a unit, or of systemd itself; '' where there is no systemd."""
+    """Return a property of a unit or of systemd itself, or '' if systemd is not available."""
     ask = ["systemctl", "show", "--value", f"--property={name}", *unit]
     try:
         told = subprocess.run(ask, capture_output=True, text=True, timeout=5, check=True).stdout
@@ -97,7 +93,7 @@ def systemd_property(name: str, *unit: str) -> str:
 
 
 def described(settings: Settings) -> Iterator[str]:
-    """How a silent node is fenced, step by step, for people."""
+    """Yield the lines that tell an administrator how a silent node will be fenced."""
     timing, agent = settings.timing, settings.fence.agent
     texts = {
         "reservation": "its key has been preempted on every member that it may use",

@@ -1,11 +1,12 @@
-"""Providers that end nobody: a host has certainly stopped, and what it sent has landed by now.
+"""Passive fence providers, which wait until a host has certainly stopped and its writes landed.
 
-* watchdog: a life that got no more of an I/O lease is reset by the watchdog of its host
-  (docs/reference/TIMEOUTS.md has the proof). Only where every node has one: settings see to that.
-* reboot: a host that shows another boot id has ended its former boot. Only for lives that are
-  boots of the kernel, and only as long as no two hosts share one state directory's content.
+* Watchdog: a node feeds its watchdog only while it has an I/O lease, so a node that gets no lease
+  is reset within a known time (docs/reference/TIMEOUTS.md has the proof). This requires a watchdog
+  on every node, which the settings enforce.
+* Reboot: a host that presents a new boot ID has ended its previous boot. This requires the kernel
+  driver, whose incarnations are boots, and that no two hosts have copies of one state directory.
 
-Both count on the clock of :attr:`Fence.heard_ms`, CLOCK_BOOTTIME of the asking node.
+Both providers use the clock of `Fence.heard_ms`, which is this node's CLOCK_BOOTTIME.
 """
 
 from collections.abc import Callable
@@ -19,7 +20,7 @@ DEADLINE_S = 1.0
 
 
 class WatchdogFence:
-    """Confirms a life that was silent for watchdog_fence_ms; without a watchdog, none."""
+    """Confirms the fence of an incarnation that has been silent for `watchdog_fence_ms`."""
 
     name = "watchdog"
     deadline_s = DEADLINE_S
@@ -33,7 +34,7 @@ class WatchdogFence:
 
 
 class RebootFence:
-    """Confirms a life once its host has shown another one for landed_ms."""
+    """Confirms the fence of an incarnation `landed_ms` after its host was seen to have rebooted."""
 
     name = "reboot"
     deadline_s = DEADLINE_S
@@ -47,7 +48,7 @@ class RebootFence:
 
 
 def by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
-    """What the watchdog of a silent host proves, `now_ms` on the asking node's clock."""
+    """Confirm the fence if the host's watchdog must have reset it and its writes have landed."""
     fence_ms = timing.watchdog_fence_ms
     if fence_ms is None:
         return Waits("watchdog_ms is 0: there are no watchdogs")
@@ -67,7 +68,7 @@ def by_watchdog(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
 
 
 def by_reboot(timing: Timing, ask: Fence, now_ms: int) -> Confirmed | Waits:
-    """What another boot of the same host proves, `now_ms` on the asking node's clock."""
+    """Confirm the fence if the host has rebooted and the writes of its old boot have landed."""
     if ask.succeeded_ms == NEVER:
         return Waits(f"no reboot of {ask.name} was seen")
     since_ms = now_ms - ask.succeeded_ms

@@ -1,4 +1,4 @@
-"""The configured providers, one after the other, each with its deadline."""
+"""The chain that tries the configured fence providers in order, each with its own deadline."""
 
 import asyncio
 from collections.abc import Sequence
@@ -13,18 +13,18 @@ POLL_S = 0.25
 
 
 class FenceChain:
-    """Asks each provider in order until one confirms; else says what each waits for."""
+    """Tries each provider until one confirms the fence, or reports why every provider must wait."""
 
     def __init__(self, providers: Sequence[FenceProvider]) -> None:
         self.use(providers)
 
     def use(self, providers: Sequence[FenceProvider]) -> None:
-        """An attempt that is under way ends with the providers that it began with."""
+        """Replace the providers. A running attempt keeps the providers with which it started."""
         self._providers = tuple(providers)
         self._watchdogs = tuple(p for p in providers if isinstance(p, WatchdogFence))
 
     async def fence(self, ask: Fence) -> Fenced | FenceWaits:
-        """A provider that hangs (the BMC of a host without power) does not delay the watchdog."""
+        """Try the providers in order. Poll the watchdog meanwhile, in case another one hangs."""
         in_order = asyncio.create_task(_ask(self._providers, ask))
         try:
             while not (await asyncio.wait([in_order], timeout=POLL_S))[0]:

@@ -1,4 +1,4 @@
-"""Faults of a fencing set-up that would otherwise show only when a host dies. Blocking."""
+"""Blocking checks for fencing misconfigurations that would otherwise show only when a host dies."""
 
 import asyncio
 import re

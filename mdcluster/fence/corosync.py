@@ -1,4 +1,4 @@
-"""Warnings where corosync or the DLM on this host would decide differently from mdcluster."""
+"""Warnings about corosync and DLM settings on this host that conflict with mdcluster's fencing."""
 
 import re
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from mdcluster.fence.stall import power_off_ms
 
 TOKEN_MS = 3_000
 TOKEN_COEFFICIENT_MS = 650
-"""corosync.conf(5): added to the token for each node after the second."""
+"""corosync adds this time to its token timeout for each node beyond two (corosync.conf(5))."""
 CONSENSUS_PER_TOKEN = 1.2
 _TIE_BREAKER = re.compile(r"^\s*(?:(?:two_node|auto_tie_breaker)\s*:\s*1\b|device\s*\{)", re.M)
 _DLM_UNFENCED = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
@@ -19,7 +19,7 @@ _DLM_UNFENCED = re.compile(r"(?:enable_fencing[= ]\s*|(?<![\w-])-f\s*)0\b")
 def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[str]:
     conf = _read(root, "etc/corosync/corosync.conf")
     nodes = len(re.findall(r"^\s*node\s*\{", conf, re.M))
-    if nodes < 2:  # not installed, or the example that comes with the package
+    if nodes < 2:  # corosync is not installed, or still has its packaged example configuration.
         return
     if nodes != voters:
         yield (
@@ -46,7 +46,7 @@ def corosync_warnings(settings: Settings, voters: int, root: Path) -> Iterator[s
 
 
 def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
-    """corosync does not know the witness, so its losing side must be off before it decides."""
+    """Warn if corosync, which ignores the witness, can break a tie before the loser is off."""
     risk = "if the network splits evenly, each side can fence the other"
     if off_ms is None:
         yield f"corosync has its own tie-breaker: {risk}; add a [fence] agent or watchdog"
@@ -60,7 +60,7 @@ def _tie_warnings(decides_ms: int, off_ms: int | None) -> Iterator[str]:
 
 
 def _read(root: Path, *files: str) -> str:
-    """The files that exist, without comments."""
+    """Return the concatenated text of the readable files, with comments removed."""
     text = ""
     for file in files:
         with suppress(OSError):

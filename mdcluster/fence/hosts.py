@@ -1,4 +1,4 @@
-"""Whether a host's kernel is up, whatever has become of its daemon."""
+"""A TCP probe that tells whether a host's kernel is up, even if its daemon is not."""
 
 import asyncio
 from collections.abc import Iterable
@@ -9,7 +9,7 @@ ANSWER_S = 0.3
 
 
 async def host_answers(addresses: Iterable[Address]) -> bool:
-    """A kernel accepts or refuses a connection by itself."""
+    """Return whether any address accepts or refuses a connection. Either proves a live kernel."""
     return any(await asyncio.gather(*map(_answers, addresses)))
 
 

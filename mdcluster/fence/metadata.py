@@ -1,4 +1,4 @@
-"""A fence agent's description of itself (`action=metadata`), and what follows from it."""
+"""A fence agent's self-description (`action=metadata`), and the timeouts derived from it."""
 
 import re
 from collections.abc import Mapping
@@ -11,25 +11,30 @@ from mdcluster.fence.program import run_bounded
 
 READ_DEADLINE_S = 20.0
 TIMEOUTS_S = {"login_timeout": 5, "shell_timeout": 3, "power_wait": 0, "power_timeout": 20}
-"""The defaults of ClusterLabs' fencing library, for agents that publish none."""
+"""The default timeouts of ClusterLabs' fencing library, used if an agent publishes none."""
 MARGIN_MS = 10_000
 _OFF = ("0", "no", "off", "false")
 
 
 @dataclass(frozen=True, slots=True)
 class Metadata:
-    """fabric: it cuts the path to the storage, not the power. self_unfencing: each node must
-    enable its own access, and one that never did is reported as off."""
+    """The properties that a fence agent reports about itself.
+
+    A `fabric` agent cuts a host's path to the storage instead of its power. With a `self_unfencing`
+    agent, each node must enable its own access, and is reported as off until it does so.
+    """
 
     fabric: bool = False
     self_unfencing: bool = False
     defaults: Mapping[str, str] = field(default_factory=dict)
-    flags: frozenset[str] = frozenset()  # its boolean options
+    flags: frozenset[str] = frozenset()  # the names of the agent's boolean options
     has_status: bool = True
 
     def without_unset_flags(self, options: Mapping[str, str]) -> dict[str, str]:
-        """Many agents take a flag for on if it is present, whatever its value. So one that is off
-        is sent only to override a default."""
+        """Drop the boolean options that are false, unless they override a default of true.
+
+        Many agents treat any flag that is present as true, whatever its value.
+        """
 
         def is_unset(name: str, value: str) -> bool:
             values = (value, self.defaults.get(name) or "0")
@@ -38,7 +43,7 @@ class Metadata:
         return {n: v for n, v in options.items() if not is_unset(n.replace("-", "_"), v)}
 
     def refusal(self, agent: Agent) -> str:
-        """Why the agent cannot be used as configured; empty if it can."""
+        """Return the reason why the agent cannot be used as configured, or "" if it can."""
         if self.self_unfencing:
             return (
                 f"{agent.command.name} is not used: it needs unfencing, and without that reports "
@@ -52,7 +57,7 @@ class Metadata:
         return ""
 
     def deadline_ms(self, agent: Agent, node: str) -> int:
-        """Of one run: the configured value, or enough for the agent's own timeouts."""
+        """Return the deadline of one agent run. The default covers the agent's own timeouts."""
         return agent.deadline_ms or self.timeouts_ms(agent, node) + MARGIN_MS
 
     def timeouts_ms(self, agent: Agent, node: str) -> int:
@@ -66,14 +71,14 @@ def seconds_as_ms(options: Mapping[str, str], name: str, default_s: int = 0) -> 
 
 
 async def read_metadata(command: Path) -> Metadata | None:
-    """None if the agent did not run to its end. A script without metadata gets the defaults."""
+    """Query the agent. Return None if it did not finish, and defaults if it printed no metadata."""
     try:
         outcome = await run_bounded(command, b"action=metadata\n", READ_DEADLINE_S)
     except OSError:
         return None
     if outcome.code is None:
         return None
-    # Warnings on standard error may surround the document.
+    # The output includes standard error, so warnings may surround the XML document.
     document = re.search(rb"<resource-agent.*</resource-agent>", outcome.output, re.DOTALL)
     try:
         root = ElementTree.fromstring(document[0] if document else b"")

@@ -1,7 +1,7 @@
-"""Checks that the fence agent reports running nodes as on.
+"""A background check that the fence agent reports running nodes as powered on.
 
-An agent that says "off" of a running node (wrong plug, missing state) would confirm a fence
-without doing anything. It is not believed for that node until it says "on".
+An agent that reports a running node as off, for example because of a wrong plug, would confirm a
+fence without stopping the node. Such an agent is distrusted for that node until it reports "on".
 """
 
 import asyncio
@@ -18,7 +18,7 @@ STATUS_ON = 0
 STATUS_OFF = 2
 POLL_S = 1.0
 RECHECK_MS = 30_000
-"""Longer than a host without power can appear connected."""
+"""The wait before rechecking an "off" status. It outlasts the connection of a powered-off host."""
 RETRY_MS = 600_000
 
 
@@ -31,7 +31,7 @@ class _Result:
 
 
 class AgentMonitor:
-    """connected: the names of the peers that are up. term: this node's election term."""
+    """Polls the power state of the `connected` peers. `term` returns this node's election term."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class AgentMonitor:
             await self.check()
 
     async def check(self) -> None:
-        """One node after the other: power switches accept few sessions."""
+        """Check the nodes that are due, one at a time, since power switches allow few sessions."""
         for name in sorted(self._connected()):
             last = self._results.get(name)
             if name in self._connected() and (last is None or self._is_due(last)):
@@ -83,7 +83,7 @@ class AgentMonitor:
         last = self._results.get(ask.name)
         if last is None:
             return False
-        # In a later term, heard_ms may be the time of the election rather than of a message.
+        # In a later term, `heard_ms` may be the time of the election rather than of a message.
         heard_since = last.term == self._term() and ask.heard_ms > last.at_ms
         return last.proven_wrong or (last.code == STATUS_OFF and heard_since)
 

@@ -1,4 +1,4 @@
-"""The harmless test of a fence agent: it must report a running node as on."""
+"""A read-only test of a fence agent, which must report a running node as powered on."""
 
 from mdcluster.control.checkup import Power
 from mdcluster.fence.agent import AgentFence

@@ -1,10 +1,10 @@
-"""Persistent reservations on one block device, by the ioctls of <linux/pr.h>. Blocking.
+"""Blocking persistent reservation commands for one block device, via the ioctls of <linux/pr.h>.
 
 The reservation type is Exclusive Access, All Registrants: only registered hosts can read or
 write, and the reservation lasts as long as any of them is registered.
 
-SCSI registers each path, not the host. Commands go to the path devices and never through
-device-mapper, which drops the abort of a preemption, and unregisters all paths if one is dead.
+SCSI registers each path, not the host. Commands go directly to the path devices, because
+device-mapper drops the abort of a preemption and unregisters all paths if one path is dead.
 """
 
 import errno
@@ -40,18 +40,21 @@ EXCLUSIVE_ACCESS_ALL_REGS = 6
 ONE_KEY = struct.Struct("=QII")
 TWO_KEYS = struct.Struct("=QQII")
 CONFLICT = (0x18, 0x83)
-"""In the status's low byte. Linux 6.2 unified these into the first; NVMe had the second."""
+"""The low status bytes that mean a reservation conflict. NVMe used 0x83 before Linux 6.2."""
 _RELOAD_S = 30
 LIO_VENDOR = "LIO-ORG"
 UNSUPPORTED = "it does not support persistent reservations"
 
 
 class ReservationError(MdclusterError):
-    """A reservation command failed for another reason than a conflict."""
+    """A reservation command failed for a reason other than a reservation conflict."""
 
 
 def key_of(node: NodeId) -> int:
-    """The same in every boot, so that no forgotten key can give the host access. Never 0."""
+    """Return a node's reservation key, which is never 0.
+
+    The key is the same in every boot, so that no leftover key can give a fenced host access.
+    """
     return int.from_bytes(hashlib.sha256(node.encode()).digest()[:8]) | 1
 
 
@@ -60,32 +63,33 @@ def _is_multipath(device: Path) -> bool:
 
 
 def _unflushed(device: Path) -> list[str]:
-    """The disks below the device that have a write cache of which it does not know."""
+    """Return the underlying write-back disks if the stacked device assumes write-through."""
     disks = blockdev.disks_below(device) if blockdev.write_cache(device) == "write through" else ()
     return [disk.name for disk in disks if blockdev.write_cache(disk) == "write back"]
 
 
 class Lun:
-    """Commands return False on a reservation conflict, and raise ReservationError otherwise."""
+    """A disk or one of its paths. Commands return False on a reservation conflict, and raise
+    `ReservationError` on any other failure."""
 
     def __init__(self, path: str) -> None:
         self.path = path
 
     @property
     def instance(self) -> str:
-        """Differs for a device that has taken over the number of a removed one."""
+        """An ID of the device that, unlike its device number, is not reused after its removal."""
         device = blockdev.sysfs_dir(self.path)
         return f"{device.name}-{blockdev.attribute(device, 'diskseq')}" if device else ""
 
     @property
     def can_abort(self) -> bool:
-        """Linux's SCSI target can deadlock when it aborts a command of a host that has died."""
+        """Whether aborts are safe. Linux's SCSI target can deadlock on a dead host's commands."""
         device = blockdev.sysfs_dir(self.path)
         disks = blockdev.disks_below(device) if device else []
         return all(blockdev.attribute(disk, "device/vendor") != LIO_VENDOR for disk in disks)
 
     def paths(self) -> list["Lun"]:
-        """The paths that are up; all of them if none is. NVMe registers the host, so it has one."""
+        """Return the paths that are up, or all paths if none is up. NVMe counts as one path."""
         device = blockdev.sysfs_dir(self.path)
         if device is None:
             return [self]
@@ -98,7 +102,7 @@ class Lun:
         return [self] if disks == [device] else [Lun(f"/dev/{one.name}") for one in up or disks]
 
     def _is_whole(self, device: Path, disks: list[Path]) -> bool:
-        """A path of a multipath map has another size after a failed or partial rescan."""
+        """Return whether this is a whole disk. A failed rescan can resize one multipath path."""
         if disks == [device]:
             return True
         if _is_multipath(device):
@@ -120,12 +124,14 @@ class Lun:
         return self._command(IOC_PR_REGISTER, TWO_KEYS.pack(old_key, key, 0, 0))
 
     def reserve(self, key: int) -> bool:
-        """True also if the reservation exists already and this key is registered."""
+        """Reserve the device. This also succeeds if it is reserved and `key` is registered."""
         return self._command(IOC_PR_RESERVE, ONE_KEY.pack(key, EXCLUSIVE_ACCESS_ALL_REGS, 0))
 
     def preempt(self, key: int, victim: int, *, abort: bool = True) -> bool:
-        """False: either key is not registered. abort: also end the commands that the device has
-        already accepted from the victim."""
+        """Remove the key `victim`. Return False if `key` or `victim` is not registered.
+
+        `abort` also aborts the commands that the device has already accepted from the victim.
+        """
         argument = TWO_KEYS.pack(key, victim, EXCLUSIVE_ACCESS_ALL_REGS, 0)
         return self._command(IOC_PR_PREEMPT_ABORT if abort else IOC_PR_PREEMPT, argument)
 
@@ -133,7 +139,10 @@ class Lun:
         return self._command(IOC_PR_CLEAR, ONE_KEY.pack(key, 0, 0))
 
     def check_support(self) -> None:
-        """Changes nothing: a key that nobody has registered can only meet a conflict."""
+        """Raise `ReservationError` unless the device supports the required reservation type.
+
+        The test changes nothing, because it uses an unregistered key, which can only conflict.
+        """
         unused = key_of(NodeId("probe"))
         path = self.paths()[0]
         path.register(unused, unused)
@@ -146,7 +155,7 @@ class Lun:
                 )
 
     def is_locked(self) -> bool:
-        """Whether a reservation keeps this host from reading."""
+        """Return whether a reservation prevents this host from reading the device."""
         with self._open(os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
             try:
                 os.preadv(fd, [block], 0)
@@ -157,8 +166,11 @@ class Lun:
         return False
 
     def reread_cache_mode(self) -> None:
-        """The reservation also blocks MODE SENSE. A host that attached the disk while locked out
-        has assumed that there is no write cache, and would never flush it."""
+        """Rescan the disks that appear to have no write cache.
+
+        A reservation also blocks MODE SENSE. A host that attached a disk while it was locked out
+        has assumed that the disk has no write cache, and would never flush that cache.
+        """
         device = blockdev.sysfs_dir(self.path)
         if device is None:
             return
@@ -171,7 +183,7 @@ class Lun:
                     raise ReservationError(f"{self.path}: rescan: {error.strerror}") from None
 
     def follow_cache_mode(self) -> None:
-        """A multipath map keeps the cache mode that its paths had when its table was loaded."""
+        """Reload a multipath map that still has an outdated cache mode from its last table load."""
         device = blockdev.sysfs_dir(self.path)
         if device is None or not _unflushed(device):
             return

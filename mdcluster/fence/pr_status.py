@@ -1,7 +1,7 @@
-"""The keys and the reservation of a SCSI or NVMe disk. Blocking.
+"""Blocking queries for the registered keys and the reservation of a SCSI or NVMe disk.
 
-Linux has ioctls for these only since 6.19, so the commands are passed through. A host that is
-locked out may send them.
+Linux has ioctls for these queries only since 6.19, so this module uses passthrough commands. A host
+may send them even while it is locked out.
 """
 
 import ctypes
@@ -14,10 +14,10 @@ DATA_BYTES = 32 * 1024
 SG_IO = 0x2285
 SG_HEADER = struct.Struct("@iiBBHIPPPIIiPBBBBHHiII0P")
 SG_FROM_DEVICE = -3
-SG_STATUSES = (13, 17, 18)  # of the target, the host adapter and the driver
+SG_STATUSES = (13, 17, 18)  # the positions in `SG_HEADER` of the target, host and driver statuses
 READ_KEYS, READ_RESERVATION = 0, 1
 _REPORT_CAPABILITIES = 2
-SCSI_ALL_REGISTRANTS = 8  # Exclusive Access
+SCSI_ALL_REGISTRANTS = 8  # the reservation type Exclusive Access, All Registrants
 NVME_IOCTL_ID = 0x4E40
 NVME_IOCTL_IO_CMD = 0xC0484E43
 NVME_COMMAND = struct.Struct("=BBHIIIQQII6III")
@@ -26,11 +26,11 @@ _NVME_IDENTIFY = 0x06
 NVME_REPORT = 0x0E
 NVME_ALL_REGISTRANTS = 6
 ATTEMPTS = 4
-"""A pending unit attention fails one command."""
+"""How often a command is tried, because each pending unit attention fails one command."""
 
 
 class Status(NamedTuple):
-    """shared: the reservation is of our type, Exclusive Access, All Registrants."""
+    """A disk's keys and reservation. `shared` means the type Exclusive Access, All Registrants."""
 
     keys: frozenset[int]
     reserved: bool
@@ -45,7 +45,7 @@ def scsi_status(fd: int) -> Status:
 
 
 def scsi_lacks_our_type(fd: int) -> bool:
-    """False if the disk does not say which types it has (SPC-4, REPORT CAPABILITIES)."""
+    """Return whether REPORT CAPABILITIES (SPC-4) rules out Exclusive Access, All Registrants."""
     try:
         capabilities = _reserve_in_with_header(fd, _REPORT_CAPABILITIES)
     except OSError:
@@ -55,7 +55,7 @@ def scsi_lacks_our_type(fd: int) -> bool:
 
 
 def nvme_lacks_our_type(fd: int) -> bool:
-    """By the field RESCAP of Identify Namespace."""
+    """Return whether the namespace's RESCAP field rules out Exclusive Access, All Registrants."""
     data, namespace = ctypes.create_string_buffer(4096), fcntl.ioctl(fd, NVME_IOCTL_ID)
     head = _NVME_IDENTIFY, 0, 0, namespace, 0, 0, 0, ctypes.addressof(data), 0, len(data)
     status = fcntl.ioctl(fd, _NVME_IOCTL_ADMIN_CMD, bytearray(NVME_COMMAND.pack(*head, *[0] * 8)))
@@ -63,7 +63,7 @@ def nvme_lacks_our_type(fd: int) -> bool:
 
 
 def _reserve_in(fd: int, action: int) -> bytes:
-    """The answer to PERSISTENT RESERVE IN, without its header."""
+    """Send PERSISTENT RESERVE IN, and return the response without its header."""
     answer = _reserve_in_with_header(fd, action)
     return answer[8 : 8 + int.from_bytes(answer[4:8])]
 
@@ -82,7 +82,7 @@ def _reserve_in_with_header(fd: int, action: int) -> bytes:
 
 
 def nvme_status(fd: int) -> Status:
-    """Fabrics have 128-bit host IDs and the extended report; PCIe may have either."""
+    """Read the reservation report. Fabrics use its extended form, and PCIe may use either form."""
     namespace = fcntl.ioctl(fd, NVME_IOCTL_ID)
     data = ctypes.create_string_buffer(DATA_BYTES)
     for extended, size, key_at in ((1, 64, 8), (0, 24, 16)):

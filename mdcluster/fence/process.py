@@ -1,14 +1,14 @@
-"""Fencing of embedded nodes: the lock that a daemon's process held tells whether it lives.
+"""Fencing of nodes with the embedded driver, by testing a lock that their process holds.
 
-An embedded array lives in its daemon's process: with the process gone, nothing it sent can
-still land. Each daemon holds flock(2) on
-``<lock_dir>/<node uuid>.lock`` for all its life; the kernel drops it with the process, whatever
-the death. Behind each other it names the lives that held it, each written after the lock was
-taken: one that is not the last is over, the last is if nobody holds the lock, and of one that
-is not named (another lock_dir, another machine) nothing is known.
+An embedded array runs in its daemon's process, so none of its writes can land once that process is
+gone. Each daemon holds flock(2) on `<lock_dir>/<node uuid>.lock`, which the kernel releases however
+the process ends. After taking the lock, the daemon appends its incarnation to the file. Therefore:
 
-Only for daemons that share one kernel and one lock directory; elsewhere there is no file, and
-without a file nothing is confirmed.
+* an incarnation that is listed before the last one has ended;
+* the last incarnation has ended if the lock is free;
+* an unlisted incarnation may run with another `lock_dir` or on another host, and is not confirmed.
+
+This provider works only among daemons that share a kernel and a lock directory.
 """
 
 import asyncio
@@ -33,30 +33,26 @@ _NODE = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class LockError(MdclusterError):
-    """The process lock cannot be taken: in use, or its directory is of no use."""
+    """The process lock is held by another process, or its directory is unusable."""
 
 
 class ProcessLock:
-    """This process's lock on its life, until `release` or its end."""
+    """The lock that shows this incarnation to be alive, until `release` or the process's exit."""
 
     def __init__(self, path: Path, fd: int, mapping: mmap.mmap | None = None) -> None:
-        """Use :meth:`hold`."""
         self.path = path
         self._fd = fd
-        # A dying process waits for its AIO when the last user of its address space lets go, and
-        # that can be another process, such as ps. A mapping holds the lock until after that wait
-        # (kernel/fork.c, __mmput).
+        # A dying process's AIO is awaited only when the last user of its address space is gone,
+        # and that user can be another process, such as ps. This mapping of the lock file keeps the
+        # lock until after that wait (kernel/fork.c, `__mmput`).
         self._mapping = mapping
 
     @classmethod
     def hold(cls, lock_dir: Path, life: Life) -> "ProcessLock":
-        """Take the lock and write our life into it. Never waits.
+        """Take the lock without blocking, and append `life` to the lock file.
 
-        A prober may hold the lock shared for an instant; it is tried a few times. Nobody else can
-        open the file: whoever could, could keep a daemon from starting.
-
-        Raises:
-            LockError: another process holds it, or the directory cannot be used.
+        The file has mode 0600, because any user who could open it could keep a daemon from
+        starting. Raise `LockError` if another process holds the lock or `lock_dir` is unusable.
         """
         path = _lock_path(lock_dir, life)
         try:
@@ -79,7 +75,7 @@ class ProcessLock:
             raise LockError(f"the process lock {path}: {error.strerror}") from None
 
     def release(self) -> None:
-        """Our life is over, nothing of it is under way any more. The file stays, and tells."""
+        """Release the lock once no I/O is in flight. The file stays, for other nodes to test."""
         if self._mapping is not None:
             self._mapping.close()
         if self._fd >= 0:
@@ -88,7 +84,7 @@ class ProcessLock:
 
 
 class ProcessFence:
-    """Confirms the end of lives by their locks; ends nobody itself."""
+    """A passive fence provider that confirms an incarnation's end by testing its process lock."""
 
     name = "process"
     deadline_s = DEADLINE_S
@@ -101,7 +97,7 @@ class ProcessFence:
 
 
 def look(lock_dir: Path, life: Life) -> Confirmed | Waits:
-    """Whether the process of `life` is gone, by its lock."""
+    """Confirm the fence if the lock file shows that the process of `life` has exited."""
     try:
         path = _lock_path(lock_dir, life)
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
@@ -117,11 +113,11 @@ def look(lock_dir: Path, life: Life) -> Confirmed | Waits:
     except OSError as error:
         return Waits(f"the process lock {path} cannot be read: {error.strerror}")
     finally:
-        os.close(fd)  # and with it the lock, if we have it
+        os.close(fd)  # This also releases the shared lock, if the test has taken it.
 
 
 def alone(lock_dir: Path, me: NodeId) -> bool:
-    """Whether no daemon of another node runs on this machine: a cluster can be tried on one."""
+    """Return whether this machine runs no other node's daemon, as it would in a trial cluster."""
     for path in lock_dir.glob("*.lock"):
         if path.stem != me and _NODE.fullmatch(path.stem):
             try:
@@ -139,7 +135,8 @@ def alone(lock_dir: Path, me: NodeId) -> bool:
 def _judge(fd: int, path: Path, life: Life) -> Confirmed | Waits:
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         return Waits(f"{path} is not a regular file")
-    free = _try_shared(fd)  # before it is read: what is named then had the lock by then
+    # Test the lock before reading: while the test holds it, no daemon can add itself to the file.
+    free = _try_shared(fd)
     lives = [Life(NodeId(node), boot_id) for node, boot_id in _lives(fd)]
     if life not in lives:
         return Waits(f"{path} does not name that incarnation of the node")
@@ -156,7 +153,7 @@ def _lives(fd: int) -> list[tuple[str, str]]:
 
 
 def _enter(fd: int, life: Life) -> None:
-    """Name our life behind the others; only every LIVES_MAX starts are old ones left out."""
+    """Append `life` to the lock file. Old entries are trimmed once per `LIVES_MAX` starts."""
     line = f"mdcluster-life 1 {life.node} {life.boot_id}\n".encode()
     lives = _lives(fd)
     if len(lives) < 2 * LIVES_MAX:
@@ -178,7 +175,7 @@ def _try_shared(fd: int) -> bool:
 
 
 def _lock_waiting_for_probers(fd: int) -> None:
-    """flock exclusively; a prober's shared lock is gone in an instant, a daemon's is not."""
+    """Take the exclusive lock. Retry briefly, because a fence test holds it shared for a moment."""
     for attempt in range(20):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -190,7 +187,7 @@ def _lock_waiting_for_probers(fd: int) -> None:
 
 
 def _lock_path(lock_dir: Path, life: Life) -> Path:
-    """A node's UUID may come from the network: it must not lead elsewhere."""
+    """Return the lock file's path. The UUID comes from the network, so it is validated first."""
     if not _NODE.fullmatch(life.node):
         raise LockError(f"{life.node[:60]!r} is not a node UUID")
     return lock_dir / f"{life.node}.lock"

@@ -1,4 +1,4 @@
-"""Runs a foreign program with bounds: what it writes, how long, and all that it started."""
+"""Execution of an external program with limits on its run time and its output."""
 
 import asyncio
 import contextlib
@@ -10,17 +10,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 INPUT_MAX = 4096
-"""PIPE_BUF: as much goes into a pipe at once, without anybody reading it."""
+"""The limit for standard input. PIPE_BUF bytes fit into a pipe before the program reads them."""
 OUTPUT_MAX = 64 * 1024
 TOLD_MAX = 300
 TERM_S = 1.0
-"""From SIGTERM to SIGKILL, and from that to giving up: one that hangs in the kernel stays."""
+"""The wait after SIGTERM, and again after SIGKILL. A process stuck in the kernel is left behind."""
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """code: the exit code, or None if it was killed. told: how it ended, in one line."""
+    """The result of a run. `code` is the exit code, or None if killed. `told` is a summary line."""
 
     code: int | None
     told: str
@@ -30,14 +30,11 @@ class Outcome:
 async def run_bounded(
     command: Path, given: bytes, deadline_s: float, redact: Callable[[str], str] = str
 ) -> Outcome:
-    """Run a program with `given` on its standard input, at most INPUT_MAX bytes.
+    """Run a program with `given` (at most `INPUT_MAX` bytes) on its standard input.
 
-    One that writes more than OUTPUT_MAX, or has not ended by its deadline (or when the caller is
-    cancelled), is killed with all of its process group. `redact` gets the line of its output that
-    the outcome quotes.
-
-    Raises:
-        OSError: it cannot be started.
+    The program's process group is killed if the output exceeds `OUTPUT_MAX`, the deadline passes or
+    the caller is cancelled. `redact` filters the output line that the outcome quotes. Raise
+    `OSError` if the program cannot be started.
     """
     source, (output, sink) = _filled_pipe(given), os.pipe()
     try:
@@ -56,7 +53,7 @@ async def run_bounded(
     finally:
         os.close(source)
         os.close(sink)
-    # Pipes of our own: with asyncio's, wait() would also wait for whoever inherited them.
+    # With asyncio's own pipes, `wait()` would also wait for any child process that inherited them.
     reader = _Reader(output, lambda: _signal(process.pid, signal.SIGKILL))
     try:
         async with asyncio.timeout(deadline_s):
@@ -75,8 +72,10 @@ async def run_bounded(
 
 
 def _at_normal_priority(command: Path) -> list[str | Path]:
-    """With the daemon's real-time priority a program would compete with its heartbeats.
-    (SCHED_RESET_ON_FORK would also demote the daemon's own threads.)"""
+    """Return a command line that drops real-time priority, so that heartbeats are not delayed.
+
+    SCHED_RESET_ON_FORK is unsuitable, because it would also demote the daemon's own threads.
+    """
     chrt = shutil.which("chrt", path=ENVIRONMENT["PATH"])
     real_time = os.sched_getscheduler(0) in (os.SCHED_RR, os.SCHED_FIFO)
     if chrt and real_time and os.access(command, os.X_OK):
@@ -94,7 +93,7 @@ def _filled_pipe(given: bytes) -> int:
 
 
 async def _end(process: asyncio.subprocess.Process) -> None:
-    """Nothing if it has ended by itself; else its whole group, the first of it gone or not."""
+    """Unless the process has exited, send SIGTERM and then SIGKILL to its whole process group."""
     if process.returncode is not None:
         return
     for number in (signal.SIGTERM, signal.SIGKILL):
@@ -105,12 +104,12 @@ async def _end(process: asyncio.subprocess.Process) -> None:
 
 
 def _signal(group: int, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):  # nobody is left of it
+    with contextlib.suppress(ProcessLookupError):  # All processes of the group have exited.
         os.killpg(group, number)
 
 
 class _Reader:
-    """Reads what a program writes, and has it killed when that is too much."""
+    """Collects a program's output, and calls `kill` if the output exceeds `OUTPUT_MAX`."""
 
     def __init__(self, fd: int, kill: Callable[[], None]) -> None:
         self._fd = fd
@@ -140,7 +139,7 @@ class _Reader:
         os.close(self._fd)
 
     def quoted(self, redact: Callable[[str], str]) -> str:
-        """Its last line, printable and not too long."""
+        """Return the last line of output in parentheses, redacted, truncated and printable."""
         lines = self.data.decode("utf-8", "replace").split("\n")
         text = next((line.strip() for line in reversed(lines) if line.strip()), "")
         shown = "".join(c if c.isprintable() else "?" for c in redact(text)[:TOLD_MAX])

@@ -1,7 +1,7 @@
-"""The port of fencing: what a provider is, and what it may say.
+"""The interface of fence providers, and their results.
 
-*Fenced* means: stopped for certain, and nothing that life sent can still land. A provider
-that is not certain says what it waits for; a timeout proves nobody dead.
+An incarnation is *fenced* when it has certainly stopped and none of its writes can still land. A
+provider that is not certain returns `Waits`, because a timeout alone never proves a node dead.
 """
 
 from dataclasses import dataclass, field
@@ -11,21 +11,22 @@ from mdcluster.core.effects import NEVER, Fence
 from mdcluster.core.model import DeviceId
 
 RESTART_MS = 15_000
-"""How long a daemon may take to be there again: a start takes seconds, and systemd waits before."""
+"""The time that an exited daemon gets to restart, which covers systemd's delay and the start-up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """The life is over; `how` it is known, for the log."""
+    """A provider's result when the incarnation is fenced. `how` gives the evidence for the log."""
 
     how: str
 
 
 @dataclass(frozen=True, slots=True)
 class Waits:
-    """Not confirmed; `why`, and what would help. retry_ms: when that changes, if known.
+    """A provider's result when the fence is not confirmed yet. `why` gives the reason.
 
-    The rest is what has been achieved so far, as in `FenceWaits`.
+    `retry_ms` is the time until the result may change, or 0 if unknown. The other fields report
+    partial progress, and have the same meaning as in `FenceWaits`.
     """
 
     why: str
@@ -37,31 +38,31 @@ class Waits:
 
 
 class FenceProvider(Protocol):
-    """One way to end a life, or to know that it has ended."""
+    """A method of stopping an incarnation, or of proving that it has stopped."""
 
     @property
     def name(self) -> str: ...
 
     @property
     def deadline_s(self) -> float:
-        """After this the next provider is tried."""
+        """The time that `fence` may take before the chain moves on to the next provider."""
 
     async def fence(self, ask: Fence) -> Confirmed | Waits:
-        """Try once. Called again, by the core, for as long as it is not confirmed."""
+        """Make one attempt. The core repeats its request until the fence is confirmed."""
 
 
 class Observer:
-    """Hears what providers do to a host."""
+    """Receives notifications of the providers' actions. This base class ignores them."""
 
     def started(self, ask: Fence, what: str) -> None:
-        """An action begins that cannot be taken back."""
+        """Report that a provider is starting an irreversible action against the host."""
 
     def ran(self, name: str, provider: str, action: str, result: str) -> None:
-        """One command has ended."""
+        """Report the result of one command that a provider ran against node `name`."""
 
 
 def reprieve(ask: Fence, now_ms: int) -> Waits | None:
-    """Why no provider may act on this host now."""
+    """Return `Waits` if the host must be spared for now, or None if providers may act on it."""
     if ask.succeeded_ms != NEVER:
         return Waits(f"{ask.name} has restarted since, and is left alone")
     if ask.restart_ms and (left_ms := ask.heard_ms + ask.restart_ms - now_ms) > 0:

@@ -1,12 +1,12 @@
 """This host's reservation key on the devices of `[fence] reservations`.
 
-A device lets a preempted host register again, so the fence holds only because of these rules:
+A device lets a preempted host register again. A fence lasts only because hosts follow these rules:
 
-* a host registers before it reports that it can use a member, never when it applies a commit;
-* it registers on a device that locks it out only if it has not been registered there since it
-  booted, no member of its running arrays locks it out, and it is in contact with the writer;
-* it registers a further path only while the device has its key, and takes that back if the key has
-  been preempted meanwhile.
+* A host registers before it reports that it can use a member, and never when it applies a commit.
+* A host registers on a device that locks it out only if it has not been registered there since
+  boot, no member of its running arrays locks it out, and it is in contact with the writer.
+* A host registers an additional path only while the device has its key. It unregisters that path
+  again if the key was preempted in the meantime.
 """
 
 import asyncio
@@ -30,17 +30,21 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 LOCKOUT_CHECK_S = 1.0
-"""A conflict is reported at once. A member that takes longer has another problem."""
+"""How long `lockout` waits for a member. A slower member has some problem other than a conflict."""
 
 
 def listed_devices(patterns: Iterable[str]) -> dict[str, str]:
-    """The names that match, by the device that each leads to."""
+    """Return the paths that match the glob patterns, keyed by their resolved device paths."""
     return {os.path.realpath(name): name for one in patterns for name in sorted(iglob(one))}
 
 
 class Registrations:
-    """marks: a directory that outlives the daemon; None for a spectator, which is never fenced.
-    in_use: the paths of the members that md has open here."""
+    """Registers this host's key on devices, reserves them, and preempts other hosts' keys.
+
+    `marks` is a directory of marker files that record this boot's registrations across daemon
+    restarts. It is None for a spectator, which is never fenced. `in_use` returns the paths of the
+    members that md has open on this host. `admitted` returns whether this node knows a writer.
+    """
 
     def __init__(
         self,
@@ -64,12 +68,12 @@ class Registrations:
         self._workers = Workers()
         self._listed: dict[str, str] = {}
         self._listed_for: tuple[str, ...] = ()
-        self._registered: dict[str, set[str]] = {}  # by path: the instances of its paths
+        self._registered: dict[str, set[str]] = {}  # each device's registered `Lun.instance` values
         self.reserved_ms: dict[str, int] = {}
-        """By path: since when the reservation is known to exist."""
+        """For each device path, the time since which its reservation is known to exist."""
 
     def covers(self, path: str) -> bool:
-        """The name that has matched before is tried first: listing all devices is costly."""
+        """Return whether `[fence] reservations` lists the device. The costly globbing is cached."""
         device, patterns = os.path.realpath(path), tuple(self.patterns)
         name = self._listed.get(device) if patterns == self._listed_for else None
         if name is None or os.path.realpath(name) != device:
@@ -83,7 +87,7 @@ class Registrations:
             return False
 
     async def is_unreachable(self, path: str) -> bool:
-        """Whether reads fail, other than by a conflict. A disk that hangs has not failed yet."""
+        """Return whether a read fails. A reservation conflict or a hanging read does not count."""
         try:
             await self._run(path, lambda lun: lun.is_locked())
         except ReservationError:
@@ -93,7 +97,10 @@ class Registrations:
         return False
 
     async def _is_preempted(self, path: str) -> bool:
-        """A conflict on a path that is not registered yet is no preemption."""
+        """Return whether the device is reserved and lacks this host's key.
+
+        A conflict would not prove a preemption, because a new path may not be registered yet.
+        """
 
         def preempted(lun: Lun) -> bool:
             status = _status(lun)
@@ -105,13 +112,16 @@ class Registrations:
             return False
 
     async def lockout(self) -> str:
-        """A member in use here from which this host has been preempted; empty if none."""
+        """Return the path of a member in use from which this host has been preempted, or ""."""
         checks = {asyncio.create_task(self._is_preempted(one)): one for one in self._in_use()}
         done = (await asyncio.wait(checks, timeout=LOCKOUT_CHECK_S))[0] if checks else set()
         return min((checks[check] for check in done if check.result()), default="")
 
     async def register(self, path: str, *, verify: bool = False) -> None:
-        """verify: ask the device even if this boot has registered. Raises MdclusterError."""
+        """Register this host's key on the device, or raise `MdclusterError`.
+
+        A device that was already registered during this boot is skipped, unless `verify` is set.
+        """
         if not self.covers(path):
             raise ReservationError(f"{path} is not listed in [fence] reservations")
         mark = self._mark(path)
@@ -122,7 +132,8 @@ class Registrations:
             raise ReservationError(f"{path} is reserved, and this node has no writer to admit it")
         in_use = os.path.realpath(path) in map(os.path.realpath, self._in_use())
         unlock = locked and not in_use and not await self.lockout()
-        # Until the writer knows of this boot, it may yet preempt the key for the previous one.
+        # Until the writer knows of this boot, it may still preempt the key to fence the previous
+        # boot. Such an early registration gets no marker file, so that it can be repeated.
         final = verify or in_use or self._admitted()
         await self._run(path, partial(self._register, unlock=unlock, final=final))
 
@@ -137,15 +148,15 @@ class Registrations:
         await self._run(path, refresh)
 
     def _register_paths(self, lun: Lun, *, unlock: bool) -> list[Lun]:
-        """Returns the paths that have answered."""
+        """Register the key on every path of the device, and return the paths that answered."""
         key, fenced = self._key, f"{lun.path}: this host has been fenced; reboot it"
         known = _on_each_path(lun, lambda one: one.register(key, key))
         if new := [one for one, registered in known if not registered]:
             before = _status(lun)
             if before.reserved and key not in before.keys and not unlock:
                 raise ReservationError(fenced)
-            # Replacing another key could leave a node with access that no preempt revokes.
-            # Some storage shares one registration among the paths of a host's port.
+            # Never replace another key, or its node could keep access that no preemption revokes.
+            # The second call covers storage that shares one registration among a port's paths.
             if not all([x.register(0, key) or x.register(key, key) for x in new]):  # noqa: C419
                 raise ReservationError(
                     f"{lun.path}: this initiator is registered with another key; give each node "
@@ -164,7 +175,7 @@ class Registrations:
         mark = self._mark(lun.path)
         paths = self._register_paths(lun, unlock=unlock and not (mark and mark.exists()))
         for path in paths:
-            # Once is enough, and a rescan while a controller is down sets the path's size to 0.
+            # Rescan each path only once: a rescan while a controller is down sets its size to 0.
             rescanned = mark and mark.with_name(f"{self._me.boot_id}-{path.instance}.rescanned")
             if not (rescanned and rescanned.exists()):
                 path.reread_cache_mode()
@@ -189,11 +200,11 @@ class Registrations:
             if _on_any_path(lun, lambda one: one.reserve(self._key)):
                 return True
             status = _status(lun)
-        # Linux's NVMe target refuses to reserve again for any but the first holder.
+        # Linux's NVMe target lets only the first holder repeat a reservation, so check the status.
         return status.shared and self._key in status.keys
 
     async def keep_reserved(self, path: str, users: Collection[NodeId]) -> None:
-        """A reservation that the target has forgotten waits until all users are registered."""
+        """Keep the device reserved. Renew a lost reservation only once all `users` have keys."""
         await self.register(path)
         status = await self._run(path, _status)
         if status.reserved and path in self.reserved_ms:
@@ -214,21 +225,22 @@ class Registrations:
         abort: bool = True,
         rebooted: Callable[[Life], bool] = lambda _: False,
     ) -> bool:
-        """Afterwards the victim has no access. False: it had no key, so nothing was aborted."""
+        """Lock `victim` out. Return False if it had no key, in which case nothing was aborted."""
         await self.reserve(path)
-        # Asked last: its next boot has the same key, and could not register a second time.
+        # Check this as late as possible. The victim's next boot uses the same key, and could not
+        # register a second time.
         if rebooted(victim):
             raise ReservationError(f"{path}: the node has rebooted, so its key stays")
         keys = self._key, key_of(victim.node)
         preempt = partial(_on_any_path, call=lambda one: one.preempt(*keys, abort=abort))
         removed = await self._run(path, preempt)
-        await self.reserve(path)  # a conflict may also mean that this host has lost its own key
+        await self.reserve(path)  # A conflict may also mean that this host has lost its own key.
         if keys[1] in (await self._run(path, _status)).keys:
             raise ReservationError(f"{path}: the key of the node is still there")
         return removed
 
     async def clear(self, path: str) -> None:
-        """Remove the reservation and all keys. A failure is logged."""
+        """Remove the device's reservation and all its keys. Log a failure instead of raising it."""
         try:
             await self.register(path, verify=True)
             if not await self._run(path, partial(_on_any_path, call=lambda x: x.clear(self._key))):
@@ -238,7 +250,7 @@ class Registrations:
             log.error("cannot clear a reservation: %s; use sg_persist --out --clear", error)
 
     def forget(self, path: str) -> None:
-        """The device has left the cluster."""
+        """Forget the registration and reservation of a device that has left the cluster."""
         self.reserved_ms.pop(path, None)
         if mark := self._mark(path):
             mark.unlink(missing_ok=True)
@@ -265,7 +277,7 @@ def _on_each_path(lun: Lun, call: Callable[[Lun], T]) -> list[tuple[Lun, T]]:
 
 
 def _on_any_path(lun: Lun, call: Callable[[Lun], bool]) -> bool:
-    """Until one path has succeeded: another may not be registered yet."""
+    """Try `call` on each path until it succeeds, because some paths may not be registered yet."""
     return any(answer for _, answer in _answers(lun, call))
 
 
@@ -274,7 +286,7 @@ def _status(lun: Lun) -> Status:
 
 
 def _answers(lun: Lun, call: Callable[[Lun], T]) -> Iterator[tuple[Lun, T]]:
-    """Of the paths that answer; ReservationError if none does."""
+    """Yield (path, result) for each path that answers. Raise `ReservationError` if none does."""
     errors, paths = [], lun.paths()
     for one in paths:
         try:

@@ -1,4 +1,10 @@
-"""Fencing by persistent reservations: preempt a node's key on every member that it may use."""
+"""Fencing by persistent reservations, which preempts a node's key on every member it may use.
+
+A reserved member accepts I/O only from registered hosts, and a preempted host does not register
+again (see `registrations.py`). The fence is confirmed when the node is locked out of all required
+members, and its earlier writes were aborted or have had `landed_ms` to land. A lockout counts only
+while its reservation has existed without a gap. `Targets.stages` gives the order of preemption.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -16,12 +22,12 @@ from mdcluster.fence.registrations import Registrations
 from mdcluster.gate import boottime_ms
 
 COMMANDS_MAX = 16
-"""Device accesses in a row in one attempt, each with its own deadline."""
+"""The most sequential device commands in one attempt. Each command gets `probe_deadline_ms`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Preemption:
-    """problem: why a command of the node can still reach the member; empty if none can."""
+    """The fencing state of one member. `problem` says why the node's writes can still reach it."""
 
     locked_out: bool
     problem: str = ""
@@ -31,11 +37,11 @@ class Preemption:
 
 @dataclass(frozen=True, slots=True)
 class _Lockout:
-    """Holds for as long as the reservation that has been known on `path` since `reserved_ms`."""
+    """A completed preemption. It is valid while the reservation dated `reserved_ms` lasts."""
 
     path: str
     reserved_ms: int | None
-    landed_ms: int  # from then on, no write of the node is in flight
+    landed_ms: int  # the time from which no write of the node can be in flight
 
 
 async def _assume_up(_name: str) -> bool:
@@ -43,9 +49,12 @@ async def _assume_up(_name: str) -> bool:
 
 
 class ReservationFence:
-    """find: the path of a member on this host. host_up: whether a node's kernel answers.
-    abort: whether to abort the node's commands, or to wait for them; None: by the device.
-    rebooted: whether the node's next boot has been seen by now."""
+    """The fence provider that locks a node out of the members.
+
+    `find` returns a member's path on this host. `host_up` returns whether a node's kernel answers,
+    and `rebooted` whether its next boot has been seen. `abort` says whether to abort the node's
+    commands or to wait for them; None decides by device.
+    """
 
     name = "reservation"
 
@@ -94,7 +103,7 @@ class ReservationFence:
             self._observer.started(ask, "its reservation keys are being preempted")
         checked = await asyncio.gather(*map(self._check, targets.required))
         results = {d: one for d, one in zip(targets.required, checked, strict=True) if one.problem}
-        # The checks may have taken long enough for the lease to end, or for a node to come up.
+        # During the checks, the writer's lease may have expired or another node may have come up.
         if obstacle := self._targets(ask.life).obstacle:
             return Waits(obstacle)
         for device in () if results else targets.optional:
@@ -116,7 +125,7 @@ class ReservationFence:
         return Confirmed(f"{ask.name} is locked out of {len(targets.required)} members")
 
     def _after_reboot(self, ask: Fence) -> Confirmed | Waits | None:
-        """The key now belongs to the host's next boot, but an earlier preemption still counts."""
+        """Use only earlier preemptions, because the key now belongs to the host's next boot."""
         targets = self._targets(ask.life)
         devices = targets.deferred if ask.deferred else targets.required
         if not self._is_locked_out(ask.life, devices):
@@ -135,7 +144,7 @@ class ReservationFence:
         )
 
     async def _check(self, device: DeviceId) -> Preemption:
-        """Whether a preemption can succeed on this member."""
+        """Make sure that the member is reserved, so that a preemption can succeed on it."""
         path = ""
         try:
             path = await self._find(device)
@@ -146,7 +155,7 @@ class ReservationFence:
         return Preemption(locked_out=False)
 
     async def _lock_out(self, ask: Fence, targets: Targets) -> dict[DeviceId, Preemption]:
-        """Preempt the node stage by stage."""
+        """Preempt the node stage by stage, and stop after a stage in which a preemption fails."""
         results: dict[DeviceId, Preemption] = {}
         for stage in targets.stages:
             if all(result.locked_out for result in results.values()):
@@ -164,14 +173,14 @@ class ReservationFence:
             except ReservationError:
                 if not abort:
                     raise
-                # Some targets can preempt, but not abort.
+                # Some targets support PREEMPT, but not PREEMPT AND ABORT.
                 abort, removed = False, await preempt(abort=False)
         except MdclusterError as error:
             return Preemption(locked_out=False, problem=str(error))
         if removed:
             self._observer.ran(ask.name, self.name, "preempt", f"removed its key from {path}")
         if removed or not self._is_locked_out(ask.life, (device,)):
-            # If the key was gone already, nobody knows when it went, or whether with an abort.
+            # A key that was already gone may have just been removed without an abort, so wait.
             wait_ms = 0 if removed and abort else self._timing.landed_ms
             reserved_ms = self._registrations.reserved_ms.get(path)
             self._lockouts[ask.life, device] = _Lockout(

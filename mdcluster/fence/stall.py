@@ -1,4 +1,4 @@
-"""How long a dead node can stall the survivors' writes, and how long cluster stacks tolerate."""
+"""The longest write stall that a dead node can cause, and the limits of o2cb and sanlock."""
 
 import re
 from collections.abc import Iterator
@@ -12,31 +12,32 @@ from mdcluster.fence.metadata import Metadata, seconds_as_ms
 from mdcluster.fence.provider import RESTART_MS
 
 TAKEOVER_MS = 2_000
-"""Allowance from the confirmed fence to the release of the suspended range."""
+"""The time allowed from a confirmed fence until writes to the suspended range resume."""
 SWITCH_MS = 5_000
-"""Allowance for a fence agent to log in and cut the power."""
+"""The time allowed for a fence agent to log in and cut the power."""
 O2CB_BEAT_MS = 2_000
 O2CB_THRESHOLD = 31
-"""o2cb resets a host threshold - 1 beats after its last complete heartbeat, and the stalled one
-starts a beat after that (fs/ocfs2/cluster/heartbeat.h)."""
+"""o2cb's default dead threshold. o2cb resets a host (threshold - 1) intervals after its last
+complete heartbeat, and a stall begins one interval after it (fs/ocfs2/cluster/heartbeat.h)."""
 SANLOCK_IO_TIMEOUT_S = 10
 SANLOCK_STALL_MS = 6_000
-"""Per second of io_timeout: a lease fails after 8 timeouts and is renewed every 2."""
+"""The stall that sanlock tolerates per second of `io_timeout`. Its leases expire after 8 timeouts
+and are renewed every 2."""
 
 
 def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
-    """By provider, if it succeeds at the first attempt.
+    """Return the worst-case write stall of each provider, if its first attempt succeeds.
 
-    The worst case: the writer dies, the first election fails, and its connection was closed as if
-    only the daemon had exited. A host that reboots just before it would be fenced is left alone,
-    and costs landed_ms.
+    In the worst case the writer dies, the first election fails, and the writer's connection closes
+    as if only its daemon had exited. A host that reboots just before it would be fenced is spared,
+    which costs a wait of `landed_ms`.
     """
     timing, agent = settings.timing, settings.fence.agent
     start_ms = _fence_start_ms(timing)
     reboot_ms = timing.landed_ms if settings.driver.kind == "kernel" else 0
     found = {}
     if settings.fence.reservations:
-        # Without an abort, the wait for writes in flight begins after the preemption.
+        # Assume a preemption without an abort, after which writes in flight must still land.
         found["reservation"] = start_ms + timing.probe_deadline_ms + timing.landed_ms
     if agent is not None and agent.nodes and not metadata.refusal(agent):
         found["agent"] = start_ms + max(
@@ -50,7 +51,7 @@ def stalls_ms(settings: Settings, metadata: Metadata) -> dict[str, int]:
 
 
 def power_off_ms(settings: Settings) -> int | None:
-    """Until a host that is cut off has been switched off or reset. None: it keeps running."""
+    """Return the time until an isolated host is powered off or reset, or None if it never is."""
     timing, agent = settings.timing, settings.fence.agent
     found = [timing.watchdog_reset_ms] if timing.watchdog_ms else []
     if agent is not None and agent.nodes:
@@ -68,7 +69,10 @@ def _elections_ms(timing: Timing) -> int:
 
 
 def longest_stall_ms(settings: Settings, metadata: Metadata) -> int | None:
-    """None: until an administrator acts. A watchdog cannot fail, so it bounds all the others."""
+    """Return the longest write stall after a host dies, or None if fencing is manual.
+
+    A watchdog cannot fail, so its time bounds the stall whatever the other providers do.
+    """
     found = stalls_ms(settings, metadata)
     return found.get("watchdog", max(found.values(), default=None))
 
@@ -85,8 +89,11 @@ def o2cb_threshold_for(stall_ms: int) -> int:
 def stall_warnings(
     stall_ms: int | None, limit_ms: int | None, root: Path, *, assume_stacks: bool = True
 ) -> Iterator[str]:
-    """limit_ms: fence.stall_limit_ms. Without it and without a stack found below `root`, the
-    defaults of both stacks apply if `assume_stacks`: they are usually set up after the array."""
+    """Yield a warning for each cluster stack that would not survive a write stall of `stall_ms`.
+
+    `limit_ms` is `fence.stall_limit_ms`. If it is unset and no stack is configured under `root`,
+    `assume_stacks` applies the defaults of o2cb and sanlock, since either may be set up later.
+    """
     threshold, io_timeout_s = _o2cb_threshold(root), _sanlock_io_timeout_s(root)
     in_use = bool(threshold or io_timeout_s or limit_ms)
     if stall_ms is None:
@@ -107,7 +114,7 @@ def stall_warnings(
             f"{(threshold - 2) * O2CB_BEAT_MS // 1000} s: set O2CB_HEARTBEAT_THRESHOLD={needed} "
             f"or more on all nodes{otherwise}"
         )
-    if limit_ms is not None:  # it replaces sanlock.conf: lockspaces can have their own timeouts
+    if limit_ms is not None:  # This overrides sanlock.conf, as lockspaces can set other timeouts.
         if stall_ms > limit_ms:
             yield (
                 f"{stall}, longer than [fence] stall_limit_ms = {limit_ms}: lower "

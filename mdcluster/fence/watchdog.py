@@ -1,17 +1,18 @@
-"""This host's watchdog, fed as long as the core allows: a host that must not go on is reset.
+"""This host's watchdog, which is fed only for as long as the core allows.
 
-Rules of this file:
+Other nodes count this host as fenced a fixed time after its I/O lease ends (see `bytime.py`). These
+rules make sure that the host has been reset by then:
 
-* opening, setting and closing a watchdog each feed it, so the device is opened at the first
-  permission, never before: a daemon that dies and starts again and again feeds nothing;
-* the clock is read right before each feed; the feeds come from the event loop, so that a loop
-  that hangs has its host reset;
-* a device that would not reset the host, or that stops when its process dies, is refused;
-* the magic close, which stops it, is for the end of a life that can do no harm any more. Any
-  other end leaves it running: a host whose daemon does not come back is reset.
+* Opening, configuring and closing a watchdog each feed it. The device is therefore opened only when
+  the core first allows feeding, so that a daemon in a crash loop feeds nothing.
+* The clock is read immediately before each feed. Feeds run in the event loop, so a hung loop causes
+  a reset.
+* A device that would not reset the host, or that stops when its process dies, is refused.
+* The magic close, which stops the watchdog, is used only if the incarnation can do no more I/O.
+  After any other exit, the host is reset unless a new daemon takes over in time.
 
-Constants and structures: include/uapi/linux/watchdog.h. What the kernel does at open and close:
-drivers/watchdog/watchdog_dev.c (watchdog_open, watchdog_release).
+The references are Linux's include/uapi/linux/watchdog.h and drivers/watchdog/watchdog_dev.c
+(`watchdog_open`, `watchdog_release`).
 """
 
 import asyncio
@@ -33,7 +34,7 @@ from mdcluster.gate import boottime_ms
 log = logging.getLogger(__name__)
 
 INFO = struct.Struct("=II32s")
-"""struct watchdog_info: options, firmware_version, identity."""
+"""The kernel's `struct watchdog_info`, with the fields options, firmware_version and identity."""
 TIMEOUT = struct.Struct("=i")
 
 WDIOC_GETSUPPORT = 0x80285700  # _IOR('W', 0, struct watchdog_info)
@@ -55,26 +56,26 @@ class WatchdogError(MdclusterError):
 
 
 class Device(Protocol):
-    """An open watchdog: it runs."""
+    """An open watchdog device. Opening the device starts its timer."""
 
     def set_up(self) -> None:
-        """WatchdogError if it would not do what it is for."""
+        """Set the timeout. Raise `WatchdogError` if the device is unfit for fencing."""
 
     def feed(self) -> None:
-        """OSError if it cannot be fed."""
+        """Restart the watchdog's timer, or raise `OSError`."""
 
     def extend(self, timeout_s: int) -> None:
-        """Lengthen the timeout to at most this. OSError if it stays as it was."""
+        """Lengthen the timeout to at most `timeout_s`. Raise `OSError` if the device refuses."""
 
     def close(self, *, stop: bool) -> None:
-        """stop: and let it run no longer, if its driver allows that."""
+        """Close the device. `stop` also disarms the watchdog, if its driver allows that."""
 
 
 class WatchdogDevice:
-    """A Linux watchdog; once set up it has exactly this timeout."""
+    """A Linux watchdog device. After `set_up`, its timeout is exactly `timeout_s`."""
 
     def __init__(self, path: Path, timeout_s: int, ioctl: Ioctl = fcntl.ioctl) -> None:
-        """Raises WatchdogError: it cannot be opened."""
+        """Open the device, which starts its timer, or raise `WatchdogError`."""
         self._path = path
         self._timeout_s = timeout_s
         self._ioctl = ioctl
@@ -130,7 +131,7 @@ class WatchdogDevice:
         if timeout_s <= self._timeout_s:
             return
         told = self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(timeout_s))
-        if TIMEOUT.unpack(told)[0] > timeout_s:  # the driver has rounded it up
+        if TIMEOUT.unpack(told)[0] > timeout_s:  # The driver has rounded the timeout up.
             self._ioctl(self._fd, WDIOC_SETTIMEOUT, TIMEOUT.pack(self._timeout_s))
             raise OSError(errno.ERANGE, os.strerror(errno.ERANGE))
 
@@ -143,29 +144,29 @@ class WatchdogDevice:
 
 
 def _ipmi_options() -> int:
-    """ipmi_watchdog implements these and advertises none (drivers/char/ipmi/ipmi_watchdog.c)."""
+    """Return the flags that drivers/char/ipmi/ipmi_watchdog.c implements without advertising."""
     options = WDIOF_SETTIMEOUT | WDIOF_MAGICCLOSE | WDIOF_KEEPALIVEPING
     resets = IPMI_ACTION.read_text().strip() in ("reset", "power_cycle", "power_off")
     return options if resets else options | WDIOF_ALARMONLY
 
 
 class NoWatchdog:
-    """None is configured: nothing to feed."""
+    """The stand-in for `Watchdog` when no watchdog is configured."""
 
     harmless = True
 
     def allow(self, until_ms: int) -> None:
-        """Nobody asks."""
+        """Do nothing, because there is no device to feed."""
 
     def extend(self, timeout_ms: int) -> None:
-        """There is no timeout."""
+        """Do nothing, because there is no timeout to extend."""
 
     def close(self, *, stop: bool) -> None:
-        """There is nothing to close."""
+        """Do nothing, because there is no device to close."""
 
 
 class Watchdog:
-    """Feeds a device within an event loop. Make it, `allow` as the core says, `close` it."""
+    """Feeds a watchdog device from the event loop, until the deadline last given to `allow`."""
 
     def __init__(
         self,
@@ -183,14 +184,13 @@ class Watchdog:
 
     @property
     def harmless(self) -> bool:
-        """Whether the core said last that this life can do no harm."""
+        """Whether the core allows feeding indefinitely, because this node can do no disk I/O."""
         return self._until_ms == ALWAYS
 
     def allow(self, until_ms: int) -> None:
-        """It may be fed until this time (CLOCK_BOOTTIME).
+        """Allow feeding until `until_ms` (CLOCK_BOOTTIME).
 
-        Raises:
-            WatchdogError: at the first permission, if the device cannot be used.
+        The first valid permission opens the device, and raises `WatchdogError` if it is unusable.
         """
         self._until_ms = until_ms
         if self._device is None and self._clock_ms() < until_ms:
@@ -199,7 +199,7 @@ class Watchdog:
             self._feed()
 
     def extend(self, timeout_ms: int) -> None:
-        """Setting a timeout feeds the device, so it needs the same permission."""
+        """Lengthen the timeout, but only while feeding is allowed, since this feeds the device."""
         if self._device is not None and self._clock_ms() < self._until_ms:
             try:
                 self._device.extend(timeout_ms // 1000)
@@ -249,7 +249,7 @@ class Watchdog:
                 log.warning("the watchdog is fed again")
 
     def close(self, *, stop: bool) -> None:
-        """stop: this life is over and did no harm; else the host is reset unless fed again."""
+        """Stop feeding. Unless `stop` disarms the watchdog, a new daemon must feed it in time."""
         if self._timer is not None:
             self._timer.cancel()
         if self._device is not None:
@@ -258,11 +258,7 @@ class Watchdog:
 
 
 def watchdog_of(path: Path | None, timing: Timing) -> Watchdog | NoWatchdog:
-    """The watchdog that the settings name; it is opened when the core first allows it.
-
-    Raises:
-        WatchdogError: there is no such device.
-    """
+    """Return the configured watchdog, unopened. Raise `WatchdogError` if the device is missing."""
     if path is None:
         return NoWatchdog()
     try:

@@ -1,1 +1,1 @@
-"""The storage behind the witness: one port, a quorum disk and etcd."""
+"""Storage for the witness: the back-end interface, the quorum disk and etcd."""

@@ -1,4 +1,4 @@
-"""Chooses the back end that the settings name, and checks it for `mdclusterd --check`."""
+"""Selection of the configured witness back end, and its checks for `mdclusterd --check`."""
 
 import os
 from collections.abc import Iterator
@@ -28,7 +28,7 @@ def _etcd(settings: Quorum, cluster: str) -> "EtcdWitness":
 
 
 def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
-    """Writes nothing to the witness."""
+    """Yield warnings about the witness's settings and reachability, without writing to it."""
     if not settings.location:
         if voters == 2:
             yield (
@@ -54,7 +54,7 @@ def quorum_warnings(settings: Quorum, voters: int) -> Iterator[str]:
 
 
 def quota_warning(settings: Quorum) -> str:
-    """Of an etcd, over a connection of its own."""
+    """Return a warning if etcd's quota is filling up, or "". This opens a separate connection."""
     with suppress(MdclusterError), closing(_etcd(settings, "check")) as etcd:
         return etcd.quota_warning()
     return ""

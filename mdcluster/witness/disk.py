@@ -1,7 +1,8 @@
-"""The quorum disk: a slot per node on a shared block device or file. FORMAT.md has the layout.
+"""The quorum disk: a witness back end with one slot per node on a shared block device or file.
 
-A register is written to two blocks in turn, so a torn or late write spoils at most one, and the
-newer valid copy is at least the last completed write. Snapshots alternate between two areas.
+A read returns at least the last completed write. Each register is written to two blocks, one after
+the other, so a torn or late write spoils at most one copy, and readers take the newer valid copy.
+Snapshots alternate between two areas. docs/internals/FORMAT.md has the layout.
 """
 
 import hashlib
@@ -22,13 +23,13 @@ VERSION: Final = 1
 MIB: Final = 1 << 20
 SLOTS: Final = 60
 SLOT_BYTES: Final = 4 * BLOCK
-TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # behind the place of an md superblock
+TABLE_OFFSET_BYTES: Final = 2 * BLOCK  # The slots start after the block of an md superblock.
 SNAPSHOT_BYTES: Final = 2 * MIB
 SIZE_BYTES: Final = MIB + SLOTS * 2 * SNAPSHOT_BYTES
 
-_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # offsets within a slot
+_BID, _TAKEN, _COPIES = 0, BLOCK, (2 * BLOCK, 3 * BLOCK)  # byte offsets of the blocks in a slot
 _SLOTS_PER_READ: Final = 4
-_FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload bytes, SHA-256 of the payload
+_FRAME: Final = struct.Struct("<8sII32s")  # magic, version, payload length, payload's SHA-256
 _BLANK: Final = bytes(BLOCK)
 
 
@@ -46,7 +47,7 @@ def _unseal(block: bytes) -> bytes | None:
 
 @lru_cache(maxsize=32)
 def _register_in(block: bytes) -> Register | None:
-    """Cached: from one read to the next, at most a few blocks change."""
+    """Decode a register block, or return None. Results are cached, since few blocks change."""
     payload = _unseal(block)
     return CODEC.decode_as(Register, payload) if payload else None
 
@@ -60,7 +61,7 @@ def _snapshot_offset(slot: int, register: Register) -> int:
 
 
 class QuorumDisk:
-    """A witness back end."""
+    """The witness `Backend` for a quorum disk."""
 
     kind = "disk"
 
@@ -69,7 +70,7 @@ class QuorumDisk:
         self.slots: dict[NodeId, int] = {}
         self.slots_taken = 0
         self._id: NodeId | None = None
-        # Kept open: udev probes a block device each time a writer closes it.
+        # The writer stays open, because udev probes a block device whenever a writer closes it.
         self._writer: DeviceWriter | None = None
         self._opened: tuple[int, int] | None = None
 
@@ -92,7 +93,7 @@ class QuorumDisk:
         registers = {}
         for slot, raw in enumerate(taken):
             if (register := self._register(slot, raw)) is not None:
-                # After a failed first write a node may have taken another slot: the later counts.
+                # A node whose first write failed may own two slots. Its later slot counts.
                 self.slots[register.record.node] = slot
                 registers[register.record.node] = register
         return Contents(found, registers)
@@ -114,7 +115,7 @@ class QuorumDisk:
 
     @staticmethod
     def _taken_slots(device: DeviceReader) -> Iterator[bytes]:
-        """Slots are taken in order, so the first free one ends the table."""
+        """Yield the raw bytes of each taken slot. Slots are taken in order, without gaps."""
         for first in range(0, SLOTS, _SLOTS_PER_READ):
             raw = device.read(_slot_offset(first), _SLOTS_PER_READ * SLOT_BYTES)
             for at in range(0, len(raw), SLOT_BYTES):
@@ -126,7 +127,7 @@ class QuorumDisk:
         blocks = [raw[at : at + BLOCK] for at in _COPIES]
         copies = list(filter(None, map(_register_in, blocks)))
         if not copies and blocks[1] == _BLANK:
-            return None  # no write was ever completed
+            return None  # The slot's owner has never completed a write.
         if len({copy.record.node for copy in copies}) != 1:
             raise self._damaged(f"slot {slot}")
         return max(copies, key=lambda copy: copy.serial)
@@ -156,9 +157,10 @@ class QuorumDisk:
             self._write(_slot_offset(slot) + at, block)
 
     def _take_slot(self) -> int:
-        """At most one contender wins a slot (Lamport, "A Fast Mutual Exclusion Algorithm", 1987).
+        """Take a free slot with a splitter, which at most one contender can win.
 
-        Slots are never reused: a removed node that does not know it may still write to its own.
+        See Lamport, "A Fast Mutual Exclusion Algorithm" (1987). Slots are never reused, because a
+        node that is unaware of its removal may still write to its slot.
         """
         bid = _seal(uuid4().bytes)
         with DeviceReader(self.location) as device:

@@ -1,7 +1,7 @@
-"""etcd as the witness, through its JSON gateway. docs/internals/FORMAT.md has the keys.
+"""The etcd back end of the witness. docs/internals/FORMAT.md lists the keys.
 
-Reads are linearizable, which is etcd's default. A write is a transaction on the revision that was
-last read and is never sent again: one whose answer was lost cannot overwrite a later one.
+Reads are linearizable, which is etcd's default. Each write is a transaction that requires the last
+revision read, and is never retried. A delayed write therefore cannot overwrite a later write.
 """
 
 from base64 import b64decode, b64encode
@@ -27,7 +27,7 @@ _NODES: Final = "state/nodes/"
 
 
 class EtcdWitness:
-    """A witness back end."""
+    """The witness `Backend` for etcd."""
 
     kind = "etcd"
 
@@ -42,7 +42,7 @@ class EtcdWitness:
         self._gateway.close()
 
     def quota_warning(self) -> str:
-        """Empty while less than half of etcd's quota is used, or if etcd does not say."""
+        """Return a warning if etcd reports that at least half of its quota is used, or else ""."""
         used, quota = self._gateway.metrics(
             "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
         )
@@ -63,7 +63,7 @@ class EtcdWitness:
             self.renew()
             etcd_id, values = self._range("state/")
         try:
-            # A restored etcd with a new cluster token has another id, and so is another witness.
+            # Including etcd's cluster ID makes an etcd restored with a new token a new witness.
             found = uuid5(UUID(values.pop(_ID, b"").decode()), etcd_id)
         except ValueError:
             raise WitnessError(
@@ -85,13 +85,14 @@ class EtcdWitness:
         return self._range(name)[1].get(name, b"")
 
     def renew(self) -> None:
-        self._put({_ID: str(uuid4()).encode()}, unchanged=(_ID,))  # else another node has done it
+        # The transaction fails only if another node has just renewed the ID, which is as good.
+        self._put({_ID: str(uuid4()).encode()}, unchanged=(_ID,))
 
     def _key(self, name: str) -> str:
         return b64encode((self._root + name).encode()).decode()
 
     def _range(self, prefix: str) -> tuple[str, dict[str, bytes]]:
-        """The id of the etcd cluster, and the values below a prefix."""
+        """Return etcd's cluster ID and the values under `prefix`, and record their revisions."""
         request = {"key": self._key(prefix), "range_end": self._key(prefix + "\x7f")}
         reply = self._post("kv/range", request, attempts=len(self._settings.etcd) + 1)
         found = {

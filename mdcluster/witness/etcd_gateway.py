@@ -1,7 +1,7 @@
-"""Requests to etcd's JSON gateway: endpoints, TLS, logins and timeouts. Blocking.
+"""A blocking client for etcd's JSON gateway, with endpoint failover, TLS and logins.
 
 A login needs etcd's leader and a slow password hash, so it could outlast the writer's lease. The
-token is therefore kept until etcd rejects it, and a login gets little more time than it has needed.
+client therefore keeps its token until etcd rejects it, and adapts the login timeout to past logins.
 """
 
 import re
@@ -17,16 +17,16 @@ from mdcluster.witness.port import WitnessError
 
 DEFAULT_PORT: Final = 2379
 LOGIN_TIMEOUT_S: Final = 5.0
-"""Of the first login, and the most that any gets."""
+"""The timeout of the first login, and the upper limit for later logins."""
 PASSWORD_BYTES_MAX: Final = 4096
 _REJECTED: Final = (400, 401, 403)
-"""HTTP statuses of an expired or outdated token. etcd has not executed such a request."""
+"""The HTTP statuses for an expired or outdated token. etcd has not executed such a request."""
 
 Json = dict[str, Any]
 
 
 class Gateway:
-    """Uses one endpoint until it fails, and then the next."""
+    """An etcd client that uses one endpoint until it fails, and then moves to the next."""
 
     def __init__(self, settings: Quorum) -> None:
         self._settings = settings
@@ -35,7 +35,7 @@ class Gateway:
         self._login_timeout_s = LOGIN_TIMEOUT_S
         self._timeout_s = settings.etcd_timeout_ms / 1000
         self._session = session = requests.Session()
-        session.trust_env = False  # no proxy or CA bundle from the environment
+        session.trust_env = False  # Ignore proxies and CA bundles from environment variables.
         session.verify = str(settings.etcd_ca_file) if settings.etcd_ca_file else True
         if cert := settings.etcd_cert_file:
             session.cert = str(cert), str(settings.etcd_key_file or cert)
@@ -44,7 +44,7 @@ class Gateway:
         self._session.close()
 
     def post(self, path: str, request: Json) -> Json:
-        """Executes the request at most once."""
+        """Send a request, which etcd executes at most once. Raise `WitnessError` on failure."""
         try:
             response = self._send(path, request, self._timeout_s) if self._is_logged_in else None
             if response is None or (self._token and response.status_code in _REJECTED):
@@ -62,7 +62,7 @@ class Gateway:
         raise WitnessError(f"etcd at {url}: {' '.join(why.split())[:400]}")
 
     def metrics(self, *names: str) -> list[float]:
-        """From the first endpoint that answers; 0 for those that it lacks."""
+        """Return the named metrics of the first endpoint that answers. A missing metric is 0."""
         text = ""
         for _ in self._settings.etcd:
             try:

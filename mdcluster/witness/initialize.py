@@ -1,4 +1,4 @@
-"""Formats a quorum disk, unless the device holds anything else."""
+"""Formatting of a quorum disk, with checks against overwriting other data."""
 
 import time
 from contextlib import closing
@@ -13,11 +13,11 @@ from mdcluster.witness.disk import MAGIC, MIB, SIZE_BYTES, QuorumDisk
 from mdcluster.witness.port import WitnessError
 
 DRAIN_S = 1.0
-"""Daemons read the header before each write; those that have just done so get this long."""
+"""The wait, after erasing the header, for writes of daemons that had just read the old header."""
 
 
 def check_device(path: str, *, force: bool) -> None:
-    """Raises MdclusterError unless `initialize` may overwrite the device."""
+    """Raise `MdclusterError` unless `initialize` may overwrite the device."""
     seen = look(path)
     if seen.problem:
         raise WitnessError(seen.problem)
@@ -37,7 +37,7 @@ def check_device(path: str, *, force: bool) -> None:
 
 
 def initialize(path: str, *, force: bool = False) -> NodeId:
-    """Returns the id of the new witness."""
+    """Format `path` as a quorum disk, and return the new witness's ID."""
     check_device(path, force=force)
     held = hold(path)
     try:

@@ -1,4 +1,10 @@
-"""The witness port: what a back end provides, and one access built on it. Blocking."""
+"""The interface of witness back ends, and the blocking client that uses them.
+
+Each node writes only its own register. An access writes that register durably and then reads all
+registers, as in Disk Paxos. So of two completed accesses, at least one sees the other's write,
+which lets the core count the witness as a voter (docs/adr/0017-witness.md). A witness that loses
+writes would break this rule, so the client then gives it a new ID, which has no vote.
+"""
 
 import hashlib
 import zlib
@@ -14,13 +20,16 @@ from mdcluster.wire.codec import Codec
 
 
 class WitnessError(MdclusterError):
-    """The witness cannot be used now. A write that raises this may have been stored."""
+    """The witness cannot be used now. A write that raises this error may still have been stored."""
 
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """One node's record as stored. serial: counts its writes. snapshot_term: 0 if it has stored
-    no snapshot. snapshots: counts them."""
+    """One node's record, as stored on the witness.
+
+    `serial` counts the node's writes, and `snapshots` counts its snapshots. `snapshot_term` is 0 if
+    the node has stored no snapshot.
+    """
 
     cluster: str
     serial: int
@@ -41,25 +50,25 @@ CODEC = Codec([Register, Snapshot])
 
 
 class Backend(Protocol):
-    """Called by one thread at a time. Each method raises MdclusterError on failure."""
+    """A witness's storage. Calls must not overlap, and raise `MdclusterError` on failure."""
 
     kind: str
     location: str
 
     def read(self) -> Contents:
-        """Every register, at least as new as its last write that returned before this call."""
+        """Return all registers, reflecting every write that completed before this call."""
 
     def write(self, register: Register, snapshot: bytes | None) -> None:
-        """Durably replace the register that the last `read` showed, and its snapshot if given."""
+        """Durably replace a node's register, and its snapshot if given. Call `read` first."""
 
     def read_snapshot(self, register: Register) -> bytes:
-        """The snapshot of a register of the last `read`; the caller verifies it."""
+        """Return the unverified snapshot bytes of a register that the last `read` returned."""
 
     def renew(self) -> None:
-        """Give the witness a new id, under which it has no vote yet."""
+        """Give the witness a new ID, under which it has no vote yet."""
 
     def close(self) -> None:
-        """Release descriptors; the next call opens them again."""
+        """Close files and connections. The next call opens them again."""
 
 
 def load_snapshot(backend: Backend, register: Register) -> Snapshot:
@@ -73,7 +82,7 @@ def load_snapshot(backend: Backend, register: Register) -> Snapshot:
 
 
 class WitnessClient:
-    """One node's use of a back end."""
+    """Performs this node's accesses to a witness, and detects a witness that has lost writes."""
 
     def __init__(self, backend: Backend, cluster: str) -> None:
         self.backend = backend
@@ -100,7 +109,7 @@ class WitnessClient:
                 "hosts have a quorum without it"
             )
         for node, serial in serials.items():
-            # The newest write may be unfinished, and need not last.
+            # The newest write may be incomplete and could vanish, so rely only on the one before.
             self._least_serials[node] = max(serial - 1, self._least_serials.get(node, 0))
         return contents
 

@@ -1,4 +1,4 @@
-"""The daemon's witnesses: identifies the configured one, and carries out the core's accesses."""
+"""The daemon's witness service, which identifies the witness and runs the core's accesses."""
 
 import asyncio
 import logging
@@ -25,7 +25,7 @@ log = logging.getLogger("mdcluster.witness")
 
 
 class Witnesses:
-    """After a reload the former witness stays in use until a commit has replaced it."""
+    """The open witness clients. After a reload, the old witness is used until a commit drops it."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Witnesses:
             self._broken(error)
 
     async def _run(self, location: str, call: Callable[[], T]) -> T:
-        """Without a deadline: a later write must not overtake one that hangs."""
+        """Run `call` in a thread without a deadline, so that no write overtakes a hanging write."""
         try:
             return await self._workers.run(location, _WAIT_MS, call, lambda: True)
         except OSError as error:
@@ -83,7 +83,7 @@ class Witnesses:
     async def _client(self, settings: Quorum) -> WitnessClient:
         key, cluster = _key(settings), self._cluster().uuid
         if key not in self._clients:
-            # In a thread: importing the etcd client would delay heartbeats.
+            # The back end is opened in a thread, since importing the etcd client delays heartbeats.
             backend = await self._run(settings.location, partial(open_backend, key, cluster))
             self._clients.setdefault(key, WitnessClient(backend, cluster))
         return self._clients[key]
@@ -138,5 +138,5 @@ class Witnesses:
 
 
 def _key(settings: Quorum) -> Quorum:
-    """The settings that a back end depends on."""
+    """Return the cache key for a client: the settings without those that no back end uses."""
     return replace(settings, last_man_standing=False)
