@@ -1,4 +1,4 @@
-"""One address of a node: ``HOST``, ``HOST:PORT``, ``[IPV6]`` or ``[IPV6]:PORT``."""
+"""The parser for node addresses: `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`."""
 
 import ipaddress
 import re
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from mdcluster.config.errors import ConfigError
 
 DEFAULT_PORT = 17946
-"""TCP port of the mesh where a line names none; IANA lists no service on it."""
+"""The mesh's TCP port if an address gives none. IANA has assigned no service to this port."""
 
 _LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _ZONE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
@@ -15,33 +15,28 @@ _HOST_CHARS_MAX = 253
 
 
 class AddressError(ConfigError):
-    """The text is no address; ``offset`` is where in it the mistake starts, from 0."""
+    """The text is not a valid address. `offset` is the zero-based position of the error."""
 
     def __init__(self, text: str, offset: int = 0) -> None:
-        """Keep the offset beside the text."""
         self.offset = offset
         super().__init__(text)
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Address:
-    """A host (canonical text of an IP address, or a lower case host name) and a TCP port."""
+    """A TCP port and a host, which is a canonical IP address or a lower-case host name."""
 
     host: str
     port: int = DEFAULT_PORT
 
     def __str__(self) -> str:
-        """As it is written in clusterips; the default port is left out."""
+        """Format the address as in clusterips, omitting the default port."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return host if self.port == DEFAULT_PORT else f"{host}:{self.port}"
 
 
 def parse_address(text: str) -> Address:
-    """Read one address.
-
-    Raises:
-        AddressError: what was expected instead, and where.
-    """
+    """Parse one address. Raise `AddressError`, with the error's position, if it is invalid."""
     if text.startswith("["):
         inner, bracket, rest = text[1:].partition("]")
         if not bracket:
@@ -64,7 +59,7 @@ _EMPTY = "expected an address, found nothing"
 
 
 def _bracketed(text: str) -> str:
-    """How a bare IPv6 address should have been written; with both readings of its end."""
+    """Suggest brackets for a bare IPv6 address, in two ways if its last group could be a port."""
     head, _, tail = text.rpartition(":")
     if re.fullmatch(r"[0-9]{4,5}", tail, re.ASCII) and not head.endswith(":"):
         return f"[{text}], or [{head}]:{tail} with a port"

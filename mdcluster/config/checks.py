@@ -1,6 +1,6 @@
-"""Faults that the settings and clusterips show without a host. Pure.
+"""Configuration checks that need only the settings and clusterips, and do no I/O.
 
-`mdclusterd --check`, the log, `mdcadm --doctor` and `mdcadm --setup` all apply this list.
+`mdclusterd --check`, the daemon's log, `mdcadm --doctor` and `mdcadm --setup` share these checks.
 """
 
 import ipaddress
@@ -42,7 +42,7 @@ def _no_common_family(nodes: Sequence[NodeLine]) -> Iterator[Finding]:
 
 
 def _ip_versions(node: NodeLine) -> set[int]:
-    """Empty if the line has a host name, which may stand for either."""
+    """Return the IP versions of the node's addresses, or an empty set if any is a host name."""
     try:
         addresses = [ipaddress.ip_address(address.host) for address in node.addresses]
     except ValueError:

@@ -1,10 +1,9 @@
-"""``/etc/clusterips``: the nodes of the mesh, one a line.
+"""The parser for `/etc/clusterips`, which lists one node of the mesh per line.
 
     ADDRESS[:PORT][,ADDRESS...] [NAME] [option...]      # comment
 
-The file proposes; who votes is decided by commits. Everything wrong with a file is reported at
-once, each mistake with its line and column. Limits: 64 KiB, 1024 characters a line, 32 nodes,
-8 addresses a node.
+The file only proposes the voters; commits decide which nodes vote. The parser reports all errors of
+a file at once, each with its line and column.
 """
 
 import difflib
@@ -39,22 +38,21 @@ REVOKED = "revoked"
 
 _OPTIONS = ("spectator", "priority")
 _SITE_OPTIONS = ("site", "preferred")
-"""Unlike the others these are valid names too, as they always were."""
+"""Unlike `_OPTIONS`, these option words are also valid node names, for compatibility."""
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARS_MAX - 1}}}")
 _TOKEN = re.compile(r"[^ \t]+")
 _ALSO = {"localhost": ("127.0.0.1", "::1")}
-"""What a host name certainly stands for, whatever a name server may say (RFC 6761)."""
+"""The addresses that a host name always has, regardless of DNS (RFC 6761)."""
 _ADDRESS_LIKE = re.compile(r"[0-9.]*\.[0-9.]*|.*[:,\[\]].*")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeLine:
-    """One node: its addresses in order of links, and how it takes part.
+    """One node of clusterips, with its addresses in link order.
 
-    ``priority`` (0..1000, default 100): among voters, the higher is elected rather. ``line`` is
-    where it stands in the file; it is no part of what two lines are compared by.
-
-    ``keys``: its public keys; it uses the last, and both are valid during a rotation.
+    Elections prefer the voter with the higher `priority` (0 to 1000). `line` is the line number in
+    the file. `keys` are the node's public keys. The node uses the last key, and both keys are valid
+    during a rotation.
     """
 
     name: str
@@ -65,19 +63,18 @@ class NodeLine:
     keys: tuple[str, ...] = ()
     revoked: bool = False
     site: str = ""
-    preferred: bool = False  # its site wins a tie
+    preferred: bool = False  # This node's site wins a tie between two sites.
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """All nodes, in the order of the file."""
+    """The parsed clusterips, with its nodes in file order."""
 
     nodes: tuple[NodeLine, ...]
     warnings: tuple[str, ...] = field(default=(), compare=False)
 
     @property
     def voters(self) -> tuple[NodeLine, ...]:
-        """The nodes that are no spectators."""
         return tuple(node for node in self.nodes if not node.spectator)
 
     @property
@@ -86,17 +83,13 @@ class ClusterFile:
         return any(node.keys or node.revoked for node in self.nodes)
 
     def digest(self) -> str:
-        """64 hexadecimal digits over the voter lines, whatever their order, keys and comments."""
+        """Return a SHA-256 hex digest of the voter lines, ignoring order, keys and comments."""
         lines = sorted(render_line(replace(node, keys=(), revoked=False)) for node in self.voters)
         return hashlib.sha256("\n".join(["mdcluster voters 1", *lines]).encode()).hexdigest()
 
 
 def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
-    """Read and parse a file.
-
-    Raises:
-        ClusterFileError: it cannot be read or has mistakes; all are in ``mistakes``.
-    """
+    """Read and parse clusterips. Raise `ClusterFileError` if the file is unreadable or invalid."""
     try:
         data = read_bounded(path, FILE_BYTES_MAX)
     except (OSError, ValueError) as error:
@@ -107,16 +100,12 @@ def load_cluster_file(path: Path | str = CLUSTER_FILE) -> ClusterFile:
 
 
 def parse_cluster_file(data: bytes | str, file: str = CLUSTER_FILE) -> ClusterFile:
-    """Parse the content of a file; ``file`` is only its name in messages.
-
-    Raises:
-        ClusterFileError: with every mistake found, at most 100.
-    """
+    """Parse clusterips, or raise `ClusterFileError` with all errors. `file` labels the errors."""
     return _Parser(file).parse(data)
 
 
 def render_line(node: NodeLine) -> str:
-    """A node as a line of the file, without its end; parsing it gives the same node."""
+    """Format a node as a clusterips line, without a newline. Parsing the line gives `node` back."""
     words = [",".join(map(str, node.addresses))]
     if node.name != str(node.addresses[0]):
         words.append(node.name)
@@ -132,13 +121,10 @@ def render_line(node: NodeLine) -> str:
 def find_self(
     cluster_file: ClusterFile, name: str | None, local_addresses: Iterable[str]
 ) -> NodeLine:
-    """The line of this node: by ``name`` if given, or by the addresses of this machine.
+    """Return this node's line, selected by `name` if given and otherwise by `local_addresses`.
 
-    ``local_addresses`` are canonical IP addresses, without zones, and host names of this
-    machine (see :mod:`mdcluster.config.localhost`).
-
-    Raises:
-        SelfNotFoundError: none or several lines match; the text lists them.
+    `local_addresses` are this machine's host names and canonical IP addresses, without zones. Raise
+    `SelfNotFoundError` unless exactly one line matches.
     """
     if name is not None:
         return _find_name(cluster_file, name)
@@ -162,7 +148,7 @@ def find_self(
 
 
 def _is_own(host: str, local: frozenset[str]) -> bool:
-    """Whether a host is this machine; all of 127.0.0.0/8 is, though no interface lists it."""
+    """Return whether `host` is this machine. All of 127.0.0.0/8 counts, even if not in `local`."""
     return host.partition("%")[0] in local or bool(re.fullmatch(r"127(\.[0-9]+){3}", host))
 
 
@@ -177,7 +163,7 @@ def _find_name(cluster_file: ClusterFile, name: str) -> NodeLine:
 
 
 def did_you_mean(word: str, known: Iterable[str | NodeLine]) -> str:
-    """``, did you mean 'x'?`` if a known word is close to this one, else nothing."""
+    """Return the suffix ", did you mean 'x'?" if a known word resembles `word`, or else ""."""
     names = [item.name if isinstance(item, NodeLine) else item for item in known]
     close = difflib.get_close_matches(word[:NAME_CHARS_MAX].lower(), names, n=1, cutoff=0.7)
     return f", did you mean {close[0]!r}?" if close else ""
@@ -193,7 +179,7 @@ def _bounded(words: list[str], words_max: int = 12) -> str:
 
 
 def _warnings(file: str, nodes: list[NodeLine]) -> Iterator[str]:
-    """Lines that are valid, but probably not what was meant."""
+    """Yield a warning for each line that is valid but probably unintended."""
     hosts = {address.host for node in nodes for address in node.addresses}
     for node in nodes:
         first, *others = node.addresses
@@ -210,12 +196,12 @@ def _warnings(file: str, nodes: list[NodeLine]) -> Iterator[str]:
 
 
 def _is_port(word: str) -> bool:
-    """Lower numbers are more likely to be node names."""
+    """Return whether `word` looks like a port. A number below 1024 is more likely a node name."""
     return bool(re.fullmatch(r"[0-9]{4,5}", word)) and 1024 <= int(word) <= 65535
 
 
 def _misordered(words: list[str]) -> str:
-    """The error for `NAME ADDRESS` and `ADDRESS PORT NAME`, else ''."""
+    """Return an error for the wrong word orders `NAME ADDRESS` and `ADDRESS PORT NAME`, or ''."""
     first, second, third = (*words, "", "", "")[:3]
     if _ADDRESS_LIKE.fullmatch(second) and "=" not in second and not _ADDRESS_LIKE.fullmatch(first):
         return f"the address comes before the name; did you mean '{second} {first}'?"
@@ -226,7 +212,7 @@ def _misordered(words: list[str]) -> str:
 
 
 class _Parser:
-    """One pass over one file: collects nodes and mistakes side by side."""
+    """A single-use parser for one file, which collects the valid nodes and all errors."""
 
     def __init__(self, file: str) -> None:
         self._file = file
@@ -338,7 +324,7 @@ class _Parser:
 
     def _check_name(self, number: int, column: int, name: str) -> None:
         option = difflib.get_close_matches(name.lower(), _OPTIONS, n=1, cutoff=0.8)
-        if option:  # else a mistyped 'spectator' would silently make a voter
+        if option:  # Otherwise a mistyped 'spectator' would become the name of a voter.
             self._mistake(
                 number,
                 column,
@@ -372,7 +358,7 @@ class _Parser:
                 self._mistake(number, column, "the option 'spectator' takes no value")
             elif key == "priority":
                 priority = self._parse_priority(number, column, token, value)
-            elif len(token) == KEY_CHARS:  # not echoed: it may be a secret key
+            elif len(token) == KEY_CHARS:  # The message omits the token, which may be a secret key.
                 self._mistake(number, column, "expected key=KEY, as mdclusterd --keygen prints it")
             else:
                 self._mistake(
@@ -398,7 +384,7 @@ class _Parser:
     def _parse_keys(
         self, number: int, tokens: list[tuple[int, str]]
     ) -> tuple[tuple[str, ...], bool]:
-        """The valid keys, and whether the line says key=revoked."""
+        """Return the line's valid keys, and whether the line says `key=revoked`."""
         keys: list[str] = []
         for column, token in tokens:
             key = token.removeprefix("key=")

@@ -1,4 +1,4 @@
-"""The errors of the configuration: mistakes with their place, and what follows from them."""
+"""The exceptions for configuration files and the node's identity."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ MISTAKES_MAX = 100
 
 @dataclass(frozen=True, slots=True, order=True)
 class Mistake:
-    """One mistake in a file. ``line`` and ``column`` count from 1; 0 stands for unknown."""
+    """One error in a file. `line` and `column` start at 1, and 0 means unknown."""
 
     file: str
     line: int
@@ -18,13 +18,13 @@ class Mistake:
     text: str
 
     def __str__(self) -> str:
-        """As compilers print it: ``file:line:column: text``."""
+        """Format the error as compilers do: `file:line:column: text`."""
         place = [str(number) for number in (self.line, self.column) if number]
         return f"{':'.join([self.file, *place])}: {self.text}"
 
 
 class Wrong(ValueError):
-    """A value is not what its key takes; the text says what was expected."""
+    """A setting has an invalid value. The message describes the expected values."""
 
 
 class ConfigError(MdclusterError):
@@ -32,28 +32,27 @@ class ConfigError(MdclusterError):
 
 
 class MistakesError(ConfigError):
-    """A file has mistakes; all of them are in ``mistakes``, and in the text one a line."""
+    """A configuration file has errors. `mistakes` lists them in file order."""
 
     def __init__(self, mistakes: Iterable[Mistake]) -> None:
-        """Keep the mistakes in file order."""
         self.mistakes = tuple(sorted(mistakes))
         super().__init__("\n".join(map(str, self.mistakes)))
 
 
 class ClusterFileError(MistakesError):
-    """``/etc/clusterips`` has mistakes."""
+    """`/etc/clusterips` is unreadable or invalid."""
 
 
 class SettingsError(MistakesError):
-    """``/etc/mdcluster.toml`` has mistakes."""
+    """`/etc/mdcluster.toml` is unreadable or invalid."""
 
 
 class SelfNotFoundError(ConfigError):
-    """This node is on no line of ``/etc/clusterips``, or on several."""
+    """No line of `/etc/clusterips` matches this node, or several lines do."""
 
 
 class NoAddressError(SelfNotFoundError):
-    """No address of clusterips is this machine's; it may get one yet, as the network comes up."""
+    """This machine has no address listed in clusterips, perhaps because its network is not up."""
 
 
 class IdentityError(ConfigError):
@@ -61,9 +60,8 @@ class IdentityError(ConfigError):
 
 
 class StateInUseError(IdentityError):
-    """Another daemon runs on the same state directory; ``pid`` is 0 if it is unknown."""
+    """Another daemon uses the same state directory. `pid` is its process ID, or 0 if unknown."""
 
     def __init__(self, text: str, pid: int) -> None:
-        """Keep the pid of the holder beside the text."""
         self.pid = pid
         super().__init__(text)

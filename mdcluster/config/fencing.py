@@ -1,7 +1,7 @@
-"""The section ``[fence]`` of the settings: how silent nodes are fenced, and in which order.
+"""The `[fence]` section of the settings, which selects and orders the fence providers.
 
-Options of a fence agent are passed on to it as they are; the few rules here keep them from
-being anything but one line each, and from giving the agent another task.
+Fence agent options are passed on unchanged. Validation only ensures that each option fits on one
+line and that no option overrides the agent's action.
 """
 
 import re
@@ -18,7 +18,7 @@ OPTIONS_MAX = 32
 OPTION_CHARS_MAX = 256
 NODES_MAX = 64
 INPUT_BYTES_MAX = 3500
-"""All options of one run: they go to the agent in one write (PIPE_BUF)."""
+"""The size limit for all options of one agent run, which must fit into one pipe write."""
 RESERVED = ("action", "option")
 DEADLINE_LIMITS = (100, 600_000)
 SETTLE_LIMITS = (0, 3_600_000)
@@ -28,19 +28,18 @@ Options = Mapping[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Agent:
-    """``[fence.agent]``: an executable that switches hosts off, with the options of all runs.
+    """The `[fence.agent]` section: a program that powers hosts off, and its common `options`.
 
-    nodes: by name of clusterips the options of that host, ``[fence.agent.nodes.NAME]``; only
-    hosts named here are switched off. deadline_ms: of each run. verify: ask for the status
-    afterwards, and believe nothing but "off". settle_ms: when nothing can land any more of what a
-    host sent before it was off; None: after timing.device_timeout_ms. action: "reboot" switches
-    the host on again.
+    `nodes` holds each host's own options by node name, and only these hosts are ever powered off.
+    `deadline_ms` limits each run. With `verify`, the agent's status must report the host as off.
+    `settle_ms` is the wait for writes in flight after the power-off, where None means
+    `timing.device_timeout_ms`. An `action` of "reboot" powers the host on again afterwards.
     """
 
     command: Path
     options: Options = field(default_factory=dict)
     nodes: Mapping[str, Options] = field(default_factory=dict)
-    deadline_ms: int = 0  # 0: enough for the agent's own timeouts
+    deadline_ms: int = 0  # 0 derives the deadline from the agent's own timeouts.
     settle_ms: int | None = None
     verify: bool = True
     action: str = "off"
@@ -49,8 +48,10 @@ class Agent:
         return {**self.options, **self.nodes.get(node, {})}
 
     def twins_of(self, node: str) -> list[str]:
-        """The other nodes whose options select the same machine, as after copying a section.
-        Nodes without options of their own are selected by their names."""
+        """Return the other nodes whose options select the same machine, as a copied section does.
+
+        A node without options of its own has no twins, because the agent selects it by name.
+        """
 
         def selection(name: str) -> Options:
             return {key: value for key, value in self.options_of(name).items() if key != "delay"}
@@ -60,26 +61,26 @@ class Agent:
         return [name for name in others if selection(name) == selection(node)]
 
     def names_plug(self, node: str) -> bool:
-        """Otherwise some agents take the node's name for its plug."""
+        """Return whether the options name a plug. Otherwise some agents use the node's name."""
         return not self.options_of(node).keys().isdisjoint({"plug", "port"})
 
 
 @dataclass(frozen=True, slots=True)
 class Fencing:
-    """``[fence]``. watchdog: this host's watchdog device. order: None: all that there is."""
+    """The `[fence]` section. If `order` is None, all configured providers are used."""
 
     watchdog: Path | None = None
     order: tuple[str, ...] | None = None
     agent: Agent | None = None
-    reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register
-    stall_limit_ms: int | None = None  # the write stall that the software above tolerates
-    preempt_abort: bool | None = None  # None: except on targets that are known to hang in it
+    reservations: tuple[str, ...] = ()  # globs of the devices on which this host may register a key
+    stall_limit_ms: int | None = None  # the longest write stall that the array's users tolerate
+    preempt_abort: bool | None = None  # None aborts, except on targets that hang during an abort.
 
     def providers(self, driver_kind: str) -> tuple[str, ...]:
-        """The providers in the order in which they are asked; an administrator comes last.
+        """Return the names of the providers in the order in which they are tried.
 
-        What ends nobody comes first: arrays of the kernel live and die with a boot of their host,
-        embedded ones with a process.
+        By default a passive provider comes first: "reboot" for kernel arrays, which end with their
+        host's boot, or "process" for embedded arrays, which end with their daemon.
         """
         if self.order is not None:
             return self.order
@@ -113,7 +114,7 @@ def devices(value: object) -> tuple[str, ...]:
 
 
 def options(value: object) -> Options:
-    """Names and values; nothing of a value is ever repeated in a message: it may be a password."""
+    """Validate a table of agent options. Errors never quote a value, which may be a password."""
     if not isinstance(value, dict) or len(value) > OPTIONS_MAX:
         raise Wrong(f"a table of up to {OPTIONS_MAX} options")
     found = {}
@@ -145,7 +146,7 @@ def nodes(value: object) -> dict[str, Options]:
 
 
 def mistakes(fencing: Fencing, timing: Timing, driver_kind: str) -> Iterator[tuple[str, str, str]]:
-    """What no key shows alone, as (section, key, text)."""
+    """Yield (section, key, message) for each conflict between fencing settings."""
     order_ = fencing.providers(driver_kind)
     yield from _watchdog_mistakes(fencing, timing)
     for word, there in (("watchdog", fencing.watchdog), ("agent", fencing.agent)):

@@ -1,13 +1,13 @@
-"""Who this node is: a UUID in the state directory, made once and never made again by itself.
+"""The node's persistent UUID, and the lock on its state directory.
 
-A lost or damaged identity is reported, not replaced: a node that came back under a new UUID,
-or with promises it forgot, could vote twice. The file also holds a checksum, since one changed
-digit would be another valid UUID. Until the node's journal is there the file has another name: a
-first start that ended before that, for want of space or power, promised nothing, and the next one
-goes on with it.
+A lost or damaged identity is reported and never regenerated. A node that returned under a new UUID,
+or without its persisted term and vote, could vote twice. The file has a checksum, because a UUID
+with one changed digit is still valid.
 
-One daemon at a time: the state directory is locked (flock(2), which ends with its process whatever
-the death).
+The file is named `BEGUN_FILE` until the node's journal exists. A first start that failed before
+that point has cast no vote, so the next start can safely continue with the same UUID.
+
+flock(2) limits the state directory to one daemon. The kernel releases the lock on any exit.
 """
 
 import errno
@@ -39,27 +39,25 @@ _NOT_STATE = frozenset({LOCK_FILE, NODE_FILE, KEYS_DIR, "lost+found"})
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The persistent identity of a node. new: it has never run; see :func:`keep`."""
+    """A node's persistent identity. `new` is true until a start of the node has called `keep`."""
 
     node: uuid.UUID
     new: bool
 
 
 class StateLock:
-    """The state directory, held by this process until :meth:`release` or its end."""
+    """An exclusive lock on the state directory, held until `release` or the process's exit."""
 
     def __init__(self, state_dir: Path, fd: int) -> None:
-        """Take over a locked file descriptor; use :meth:`acquire`."""
         self.state_dir = state_dir
         self._fd = fd
 
     @classmethod
     def acquire(cls, state_dir: Path) -> Self:
-        """Make the directory (0700) if need be and lock it; never waits.
+        """Create the directory (mode 0700) if necessary, and lock it without blocking.
 
-        Raises:
-            StateInUseError: another process holds it; its pid is in the error.
-            IdentityError: the directory or the lock file cannot be made or opened.
+        Raise `StateInUseError` if another process holds the lock, and `IdentityError` if the
+        directory or the lock file is unusable.
         """
         try:
             state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -80,7 +78,7 @@ class StateLock:
         return cls(state_dir, fd)
 
     def release(self) -> None:
-        """Give the directory up; the file stays, for removing it would race. Repeatable."""
+        """Release the lock, if held. The file stays, since removing it would race with a start."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
@@ -98,11 +96,10 @@ class StateLock:
 
 
 def load_or_create(lock: StateLock) -> Identity:
-    """The identity in a locked state directory; begun if the directory holds no state at all.
+    """Load the node's identity, or create one if the state directory holds no state at all.
 
-    Raises:
-        IdentityError: the file is damaged, is missing beside other state, or cannot be
-            read or written. Nothing is changed then.
+    Raise `IdentityError`, and change nothing, if the identity file is damaged, inaccessible, or
+    missing while other state exists.
     """
     if (node := _read(lock.state_dir / NODE_FILE)) is not None:
         return Identity(node, new=False)
@@ -118,9 +115,10 @@ def load_or_create(lock: StateLock) -> Identity:
 
 
 def keep(lock: StateLock) -> None:
-    """The journal of a new node is there: neither may be missing from now on.
+    """Make a new node's identity permanent, or raise `IdentityError`.
 
-    To be called before the node says anything to anybody. IdentityError if it cannot be.
+    Call this after creating the journal and before sending any message. From then on, a missing
+    identity or journal is an error.
     """
     path = lock.state_dir / NODE_FILE
     try:
@@ -131,7 +129,7 @@ def keep(lock: StateLock) -> None:
 
 
 def render_identity(node: uuid.UUID) -> bytes:
-    """The content of the identity file."""
+    """Return the contents of the identity file: the format version, the UUID and its checksum."""
     text = str(node)
     return f"mdcluster-node 1 {text} crc32 {zlib.crc32(text.encode()):08x}\n".encode()
 
@@ -181,7 +179,7 @@ def _refuse_lost(state_dir: Path) -> None:
 
 
 def _write_once(path: Path, data: bytes) -> None:
-    """Write a file whole or not at all, durably, with mode 0600."""
+    """Write a file atomically and durably, with mode 0600."""
     fd, temp = tempfile.mkstemp(prefix=_TEMP_PREFIX, dir=path.parent)
     try:
         with open(fd, "wb") as file:
@@ -192,7 +190,7 @@ def _write_once(path: Path, data: bytes) -> None:
     except OSError:
         os.unlink(temp)
         raise
-    for directory in (path.parent, path.parent.parent):  # the directory may be new as well
+    for directory in (path.parent, path.parent.parent):  # The state directory may be new too.
         sync_dir(directory)
 
 

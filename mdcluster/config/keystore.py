@@ -1,4 +1,4 @@
-"""This node's secret keys: STATE_DIR/keys/N.secret, numbered from 1 and never overwritten."""
+"""This node's secret keys, stored as STATE_DIR/keys/N.secret (N from 1) and never overwritten."""
 
 import os
 import re
@@ -23,7 +23,7 @@ _FILE_BYTES_MAX: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class KeyPair:
-    """``public`` as written in clusterips; ``secret`` as 32 bytes."""
+    """A CURVE key pair. `public` has the text form used in clusterips, and `secret` is 32 bytes."""
 
     public: str
     secret: bytes = field(repr=False)
@@ -38,7 +38,7 @@ class KeyPair:
 
 
 def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
-    """The newest key pair; a new one is stored first if there is none, or with ``rotate``."""
+    """Return the newest key pair. Generate one first if there is none or if `rotate` is set."""
     files = _key_files(state_dir)
     if files and not rotate:
         return _read(files[-1])
@@ -52,7 +52,7 @@ def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
             file.write(f"{_HEADER}{encode_key(pair.secret, secret=True)}\n")
             file.flush()
             os.fsync(file.fileno())
-            os.link(file.name, path)  # unlike rename, fails if the name exists
+            os.link(file.name, path)  # Unlike a rename, a link never replaces an existing key.
         for directory in (folder, state_dir, state_dir.parent):
             sync_dir(directory)
     except OSError as error:
@@ -61,13 +61,13 @@ def keygen(state_dir: Path, *, rotate: bool = False) -> KeyPair:
 
 
 def newest_public_key(state_dir: Path) -> str:
-    """Empty if the node has no key pair."""
+    """Return the node's newest public key, or "" if the node has no key pair."""
     files = _key_files(state_dir)
     return _read(files[-1]).public if files else ""
 
 
 def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyPair | None:
-    """The pair for the last key on this node's line; None without keys. Raises ConfigError."""
+    """Load the pair for the last key of `me`, or raise `ConfigError`. Return None without keys."""
     where = f"{clusterips}:{me.line}"
     if me.revoked:
         raise ConfigError(
@@ -86,7 +86,7 @@ def load_key_pair(state_dir: Path, me: NodeLine, clusterips: Path | str) -> KeyP
 
 
 def _key_files(state_dir: Path) -> list[Path]:
-    """Oldest first."""
+    """Return the paths of the secret key files, oldest first."""
     if not zmq.has("curve"):
         raise ConfigError("keys need a libzmq built with CURVE; install pyzmq from its wheel")
     folder = state_dir / KEYS_DIR

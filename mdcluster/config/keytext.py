@@ -1,7 +1,7 @@
 """Curve25519 keys as text: lower-case base32 of the 32 bytes and a 3-byte checksum.
 
-ZeroMQ's own Z85 has '#' and shell characters. The checksum catches typing errors, and differs for
-secret keys, so that one pasted into clusterips is rejected.
+ZeroMQ's Z85 is unsuitable, because it contains '#' and shell metacharacters. The checksum catches
+typos. It differs for secret keys, so that a secret key pasted into clusterips is rejected.
 """
 
 import base64
@@ -19,7 +19,7 @@ def encode_key(raw: bytes, *, secret: bool = False) -> str:
 
 
 def decode_key(text: str, *, secret: bool = False) -> bytes:
-    """The 32 bytes. Raises ValueError, whose message never repeats the text."""
+    """Return the key's 32 bytes, or raise `ValueError` with a message that never quotes `text`."""
     if len(text) != KEY_CHARS:
         raise ValueError(f"it has {len(text)} characters instead of {KEY_CHARS}")
     if not re.fullmatch("[a-z2-7]+", text):

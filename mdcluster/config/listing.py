@@ -1,4 +1,4 @@
-"""Settings as flat keys and values without secrets, to compare nodes and for support bundles."""
+"""Settings as flat keys and values with secrets hidden, for node comparisons and bug reports."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
@@ -8,18 +8,18 @@ from mdcluster.config.settings import Settings
 
 HIDDEN = "(hidden)"
 SECRET_CHARS_MIN = 4
-"""Shorter values are flags and numbers, which would match everywhere in a log."""
+"""The shortest value that is redacted. Shorter flags and numbers would match all over a log."""
 _PUBLIC_OPTIONS = frozenset(
     {"ip", "ipaddr", "ipport", "plug", "port", "delay", "lanplus", "power_timeout", "power_wait"}
     | {"password_script", "identity_file", "status_file"}
 )
-"""Of a fence agent. Any other option may be a credential."""
+"""The fence agent options that are safe to show. Any other option may be a credential."""
 _SHARED = (
     *("cluster_name", "timing.", "policy.", "resync.", "driver.kind", "driver.error_gate"),
     *("quorum.last_man_standing", "quorum.etcd_prefix", "fence.preempt_abort"),
     *("fence.agent.verify", "fence.agent.action", "fence.agent.settle_ms"),
 )
-"""The others name a host's own devices, files and addresses."""
+"""The prefixes of the settings that all nodes share. Other settings are specific to a host."""
 
 
 def listing(settings: Settings) -> dict[str, str]:
@@ -31,7 +31,7 @@ def listing(settings: Settings) -> dict[str, str]:
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:
-    """Those that should be equal on all nodes."""
+    """Return the settings that should be equal on all nodes."""
     found = {key: value for key, value in listing(settings).items() if key.startswith(_SHARED)}
     return found | {"fence.order": ", ".join(settings.fence.providers(settings.driver.kind))}
 
@@ -50,7 +50,7 @@ def secret_options(options: Mapping[str, str]) -> set[str]:
 
 
 def without_secrets(text: str, secrets: Iterable[str]) -> str:
-    """Also in their JSON form, which the log and the history use."""
+    """Hide each secret in `text`, also in the JSON-escaped form that the log and history use."""
     for secret in sorted(secrets, key=len, reverse=True):
         if len(secret) >= SECRET_CHARS_MIN:
             for form in (

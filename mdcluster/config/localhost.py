@@ -1,7 +1,7 @@
-"""The addresses of this machine, to find its own line in ``/etc/clusterips``.
+"""This machine's addresses, by which a node finds its own line in `/etc/clusterips`.
 
-Sources: SIOCGIFCONF (man 7 netdevice) for IPv4, /proc/net/if_inet6 for IPv6. Trying to bind an
-address would tell too, but ``ip_nonlocal_bind``, usual beside floating addresses, makes it lie.
+IPv4 addresses come from SIOCGIFCONF (netdevice(7)), and IPv6 addresses from /proc/net/if_inet6. A
+test bind would be unreliable, because hosts with floating addresses often set `ip_nonlocal_bind`.
 """
 
 import array
@@ -16,25 +16,25 @@ from pathlib import Path
 
 _SIOCGIFCONF = 0x8912
 _IFREQ_BYTES = 40
-"""sizeof(struct ifreq) on 64-bit Linux: the name, 16 bytes, then a union of 24 bytes."""
+"""The size of `struct ifreq` on 64-bit Linux: a 16-byte name and a 24-byte union."""
 _INTERFACES_MAX = 1024
 _IF_INET6 = Path("/proc/net/if_inet6")
 _IF_INET6_BYTES_MAX = 1 << 20
 _LOOKUPS = 64
-"""Names that are resolved at once: with a dead name server each takes its time."""
+"""The number of parallel name lookups. With a dead name server, each lookup runs into a timeout."""
 
 
 def local_addresses() -> frozenset[str]:
-    """IP addresses (canonical, without zone) and host names of this machine, loopback too."""
+    """Return this machine's host names and canonical IP addresses, including loopback."""
     host = socket.gethostname().lower()
     loopback = {"127.0.0.1", "::1", "localhost"}
     return frozenset(loopback | {host, host.partition(".")[0]} | _ipv4() | _ipv6())
 
 
 def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
-    """:func:`local_addresses`, and those of ``hosts`` that are names or addresses of it.
+    """Return `local_addresses`, plus the `hosts` that resolve to this machine or to loopback.
 
-    Names are resolved (this may ask a name server, and wait for it); 127.0.0.0/8 is local.
+    This function can block on a name server.
     """
     local = local_addresses()
     others = [host for host in hosts if host not in local]
@@ -45,7 +45,7 @@ def local_hosts(hosts: Iterable[str]) -> frozenset[str]:
 def _is_local(host: str, local: frozenset[str]) -> bool:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # no such name: not this machine
+    except (OSError, UnicodeError):
         return False
     texts = {str(entry[4][0]).partition("%")[0] for entry in found}
     return any(text in local or ipaddress.ip_address(text).is_loopback for text in texts)
@@ -68,7 +68,7 @@ def _ipv6() -> set[str]:
     try:
         with _IF_INET6.open("rb") as file:
             data = file.read(_IF_INET6_BYTES_MAX)
-    except OSError:  # a kernel without IPv6
+    except OSError:  # The kernel has no IPv6 support.
         return set()
     return {
         str(ipaddress.IPv6Address(bytes.fromhex(line[:32].decode()))) for line in data.splitlines()

@@ -1,4 +1,4 @@
-"""The ``[metrics]`` section of the settings."""
+"""The `[metrics]` section of the settings."""
 
 import ipaddress
 import re
@@ -15,7 +15,7 @@ class Metrics:
 
 
 def listen(value: object) -> Address | None:
-    """Unlike a node's address, this needs a port and may be 0.0.0.0 or [::]."""
+    """Parse `[metrics] listen`, which needs a port and may be a wildcard such as 0.0.0.0."""
     if value == "":
         return None
     pattern = r"(\[[0-9a-fA-F:]+\]|[0-9.]+|localhost):([0-9]{1,5})"

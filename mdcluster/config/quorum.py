@@ -1,4 +1,4 @@
-"""The ``[quorum]`` section of the settings: the witness."""
+"""The `[quorum]` section of the settings, which configures the witness."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ TIMEOUT_LIMITS = (50, 60_000)
 
 @dataclass(frozen=True, slots=True)
 class Quorum:
-    """last_man_standing: the witness and any one host make a quorum."""
+    """The witness settings. With `last_man_standing`, the witness and one host form a quorum."""
 
     disk: str | None = None
     etcd: tuple[str, ...] = ()
@@ -27,7 +27,7 @@ class Quorum:
 
     @property
     def location(self) -> str:
-        """For messages; '' without a witness."""
+        """The witness's location as shown in messages, or '' if there is no witness."""
         return f"etcd at {', '.join(self.etcd)}" if self.etcd else self.disk or ""
 
 
@@ -58,7 +58,7 @@ def user(value: object) -> str | None:
 
 
 def mistakes(quorum: Quorum) -> Iterator[tuple[str, str]]:
-    """Key and text of what no key shows alone."""
+    """Yield (key, message) for each conflict between the `[quorum]` settings."""
     if quorum.disk and quorum.etcd:
         yield "etcd", "quorum.disk and quorum.etcd are both set; a cluster has one witness"
     if quorum.last_man_standing and not quorum.location:

@@ -1,8 +1,8 @@
-"""``/etc/mdcluster.toml``: optional settings; every key has a default, no key is unknown.
+"""The parser for the optional settings file, `/etc/mdcluster.toml`.
 
-A section is a frozen dataclass and its keys are the dataclass's fields, so that what is read,
-what is documented and what is checked cannot drift apart; ``[a.b]`` is the field b of section a.
-Timings are refused here unless :func:`mdcluster.core.timing.violations` finds them safe.
+Each section is a frozen dataclass whose fields are its keys, and `[a.b]` is field `b` of section
+`a`. Every key has a default, and unknown keys are errors. Timings are accepted only if
+`mdcluster.core.timing.violations` finds them safe.
 """
 
 import re
@@ -26,25 +26,25 @@ from mdcluster.files import read_bounded
 SETTINGS_FILE = "/etc/mdcluster.toml"
 FILE_BYTES_MAX = 64 * 1024
 KEY_PARTS_MAX = 32
-"""tomllib's time and memory grow with the square of the parts of a dotted key."""
+"""The limit on the parts of a dotted key, because tomllib's cost is quadratic in their number."""
 _KEY_PART = r"""[ \t]*+(?:[A-Za-z0-9_-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
 _DEEP_KEY = re.compile(rf"(?:^|[\[{{,])(?:{_KEY_PART}\.){{{KEY_PARTS_MAX}}}", re.MULTILINE)
 PATH_CHARS_MAX = 1024
 MEMBERS_MAX = 256
 PARTITIONS = "partitions"
-"""Among the places of members: every disk and partition of the host, as in mdadm.conf(5)."""
+"""The `[driver] members` keyword for all disks and partitions of the host, as in mdadm.conf(5)."""
 WINDOW_KIB_LIMITS = (64, 1024 * 1024)
 SPEED_KIB_MAX = 1 << 30
 
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """Directories, all absolute.
+    """The `[paths]` section, whose directories are all absolute.
 
-    state_dir: identity, promise and commits of this node; must survive a reboot.
-    run_dir: control socket and pid file.
-    lock_dir: process locks of embedded arrays, one directory for all daemons of a machine.
-    nbd_dir: one unix socket per running embedded array.
+    `state_dir` holds the node's identity, term, vote and commits, and must survive a reboot.
+    `run_dir` holds the control socket and the PID file.
+    `lock_dir` holds the embedded driver's process locks, and is shared by a machine's daemons.
+    `nbd_dir` holds one Unix socket for each running embedded array.
     """
 
     state_dir: Path = Path("/var/lib/mdcluster")
@@ -55,7 +55,7 @@ class Paths:
 
 @dataclass(frozen=True, slots=True)
 class Driver:
-    """The md driver. ``members``: what is searched for members: globs, directories, PARTITIONS."""
+    """The `[driver]` section. `members` lists the globs or directories to scan, or `PARTITIONS`."""
 
     kind: str = "embedded"
     members: tuple[str, ...] = (PARTITIONS,)
@@ -64,21 +64,25 @@ class Driver:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """What goes when one node alone cannot write a member: ``fail`` it, or ``leave`` (the node)."""
+    """The `[policy]` section.
+
+    `local_fault` applies when only one node cannot write to a member. With "fail" the member is
+    failed, and with "leave" the node leaves the array.
+    """
 
     local_fault: str = "fail"
-    stop: str = "cluster"  # or "node": where plain --stop and --assemble act
+    stop: str = "cluster"  # the default scope of --stop and --assemble: "cluster" or "node"
     degraded_wait_ms: int = 3000
     auto_re_add: bool = False
     re_add_delay_ms: int = 5000
     path_retry_ms: int = 5000
-    no_path: str = "queue"  # or "fail": what becomes of I/O to an unreachable last copy
+    no_path: str = "queue"  # whether to "queue" or "fail" I/O while the last copy is unreachable
     re_add_after_site_loss: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Speed limit in KiB/s (0: none) and least and greatest window in KiB."""
+    """The `[resync]` section. `speed_max_kib` is in KiB/s, and 0 means no limit."""
 
     speed_max_kib: int = 0
     window_min_kib: int = 1024
@@ -88,21 +92,21 @@ class Resync:
 
 @dataclass(frozen=True, slots=True)
 class Mdstat:
-    """``bind``: over which file the cluster-true copy is bound, /proc/mdstat; none: over none."""
+    """The `[mdstat]` section. The cluster's mdstat is bind-mounted over the file `bind`, if set."""
 
     bind: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Control:
-    """``read_group``: its members may use the read-only verbs of the control socket."""
+    """The `[control]` section. Users in `read_group` may send read-only control requests."""
 
     read_group: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """``format``: ``text`` or ``json``, one object a line; ``level``: the least that is logged."""
+    """The `[log]` section. `format` is "text" or "json", and `level` is the lowest level logged."""
 
     format: str = "text"
     level: str = "info"
@@ -110,8 +114,6 @@ class Log:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """All settings of a daemon."""
-
     cluster_name: str = "mdcluster"
     timing: Timing = field(default_factory=Timing)
     paths: Paths = field(default_factory=Paths)
@@ -123,17 +125,16 @@ class Settings:
     fence: Fencing = field(default_factory=Fencing)
     control: Control = field(default_factory=Control)
     level_2_timing: Timing = field(default=Timing(**LEVEL_2_DEFAULTS), compare=False)
-    """The same file read with the defaults of feature level 2."""
+    """The file's timings, with omitted keys taken from the defaults of feature level 2."""
     quorum: Quorum = field(default_factory=Quorum)
     metrics: Metrics = field(default_factory=Metrics)
     sites: Sites = field(default_factory=Sites)
 
 
 def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -> Settings:
-    """Read a settings file; one that does not exist means defaults, unless it is ``required``.
+    """Read a settings file. A missing file gives the defaults, unless `required` is set.
 
-    Raises:
-        SettingsError: it cannot be read or has mistakes; all are in ``mistakes``.
+    Raise `SettingsError` if the file is unreadable or invalid.
     """
     try:
         data = read_bounded(path, FILE_BYTES_MAX)
@@ -146,17 +147,13 @@ def load_settings(path: Path | str = SETTINGS_FILE, *, required: bool = False) -
 
 
 def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
-    """Parse the content of a settings file; ``file`` is only its name in messages.
-
-    Raises:
-        SettingsError: with every mistake found, at most 100.
-    """
+    """Parse the settings, or raise `SettingsError` with all errors. `file` labels the errors."""
     raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
     if len(raw) > FILE_BYTES_MAX:
         text = f"the file is longer than {FILE_BYTES_MAX} bytes"
         raise SettingsError([Mistake(file, 0, 0, text)])
     try:
-        text = raw.decode("utf-8").removeprefix("\ufeff")  # as some editors begin a file
+        text = raw.decode("utf-8").removeprefix("\ufeff")  # Some editors write a byte order mark.
     except UnicodeDecodeError as error:
         line = raw[: error.start].count(b"\n") + 1
         column = error.start - raw.rfind(b"\n", 0, error.start)
@@ -173,7 +170,7 @@ def parse_settings(data: bytes | str, file: str = SETTINGS_FILE) -> Settings:
 
 
 def _syntax_mistake(file: str, text: str, error: ValueError | RecursionError) -> Mistake:
-    """The place is only in tomllib's message, which is why it is read from there."""
+    """Convert a TOML syntax error. tomllib gives the line and column only in its message text."""
     if isinstance(error, RecursionError):
         return Mistake(file, 0, 0, "values are nested too deeply")
     what, _, where = str(error)[:300].rpartition(" (at ")
@@ -196,9 +193,9 @@ _TYPE_NAMES: dict[type, str] = {
 
 
 def _found(value: object) -> str:
-    """What stands in the file instead, in few words."""
+    """Briefly describe an invalid value for an error message."""
     kind = _TYPE_NAMES.get(type(value), "a date or time")
-    if isinstance(value, int) and value.bit_length() > 64:  # str() of a huge one may be refused
+    if isinstance(value, int) and value.bit_length() > 64:  # `str()` raises for a huge integer.
         return f"{kind} of more than 64 bits"
     if isinstance(value, list | dict):
         return kind
@@ -346,7 +343,7 @@ _TOP = [name for name in _SECTIONS if "." not in name] + ["sites"]
 
 
 class _Reader:
-    """Turns one TOML document into settings; collects mistakes on the way."""
+    """Converts one TOML document into `Settings`, and collects all errors."""
 
     def __init__(self, file: str, text: str) -> None:
         self._file = file
@@ -400,7 +397,7 @@ class _Reader:
         values: dict[str, Any] = {}
         for key, value in table.items():
             if f"{name}.{key}" in _SECTIONS:
-                continue  # read as a section of its own
+                continue  # A subsection such as `[fence.agent]` is read separately.
             if key not in checks:
                 self._mistake(
                     name,
@@ -416,7 +413,7 @@ class _Reader:
         return values
 
     def _sites(self, table: object) -> Sites:
-        """Its keys are the administrator's own names."""
+        """Read the `[sites]` section, whose keys are site names that the administrator chooses."""
         if not isinstance(table, dict) or len(table) > SITES_MAX:
             self._mistake("sites", "", f"expected a section [sites] with up to {SITES_MAX} sites")
             return Sites()
@@ -438,7 +435,7 @@ class _Reader:
         return Agent(**values) if "command" in values else None
 
     def _check_together(self, settings: Settings) -> None:
-        """What no key shows alone. Wrong keys count as their defaults here: only hints then."""
+        """Check for conflicts between settings, unless invalid keys would distort the result."""
         if self._mistakes:
             return
         for text in timing_errors(settings.timing):
@@ -459,8 +456,10 @@ class _Reader:
 
 
 def _timings(values: dict[str, int]) -> tuple[Timing, Timing]:
-    """With today's defaults and with those of level 2. Values that fit only one set get that set
-    both times, so a file that an earlier release accepted stays valid."""
+    """Return the timings completed with the current defaults, and with those of feature level 2.
+
+    If only one result is safe, return it twice, so that a file of an earlier release stays valid.
+    """
     current, older = Timing(**values), Timing(**(LEVEL_2_DEFAULTS | values))
     if violations(older):
         return current, current
@@ -468,7 +467,7 @@ def _timings(values: dict[str, int]) -> tuple[Timing, Timing]:
 
 
 def _table_of(document: dict[str, Any], section: str) -> object:
-    """The table of a section; one that does not exist is empty, whatever its owner is."""
+    """Return a section's table, or an empty table if the section or its parent is missing."""
     table: object = document
     for name in section.split("."):
         table = table.get(name, {}) if isinstance(table, dict) else {}
@@ -476,7 +475,10 @@ def _table_of(document: dict[str, Any], section: str) -> object:
 
 
 def _paths(values: dict[str, Path]) -> Paths:
-    """A trial, which has a run_dir of its own, needs no root and meets no daemon in service."""
+    """Put `lock_dir` and `nbd_dir` under `run_dir` by default.
+
+    A trial with its own `run_dir` then needs no root, and cannot disturb a production daemon.
+    """
     run_dir = values.get("run_dir", Paths().run_dir)
     derived = {"lock_dir": run_dir, "nbd_dir": run_dir / "nbd"}
     return Paths(**(derived | values))
@@ -491,10 +493,10 @@ _KEY = re.compile(r"[ \t]*(?:([A-Za-z0-9_-]{1,64})[ \t]*\.[ \t]*)?([A-Za-z0-9_-]
 
 
 def _places(text: str) -> dict[tuple[str, str], tuple[int, int]]:
-    """Line and column of each section ``(section, "")`` and key ``(section, key)``.
+    """Return the line and column of each section `(section, "")` and each key `(section, key)`.
 
-    tomllib tells no places. Plainly written files are found right; in strings of several lines,
-    quoted keys and inline tables the place may be missing, and is then left out of the message.
+    tomllib reports no positions, so this function scans the text. It can miss keys near multi-line
+    strings, quoted keys and inline tables, and an error message then has no position.
     """
     places: dict[tuple[str, str], tuple[int, int]] = {}
     section = ""

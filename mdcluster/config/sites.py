@@ -1,4 +1,4 @@
-"""`[sites]` of mdcluster.toml: the devices that stand at each site."""
+"""The `[sites]` section of the settings, which lists the devices at each site."""
 
 import os
 import re
@@ -12,10 +12,10 @@ SITE_NAME_WORDS = "a site name of up to 32 letters, digits, '.', '_' and '-'"
 
 @dataclass(frozen=True, slots=True)
 class Sites:
-    devices: tuple[tuple[str, tuple[str, ...]], ...] = ()  # each site with its globs
+    devices: tuple[tuple[str, tuple[str, ...]], ...] = ()  # pairs of site name and device globs
 
     def by_device(self) -> dict[str, list[str]]:
-        """The sites of each device that is there now, by its real path. Blocking."""
+        """Map the real path of each existing device to the sites that list it. This call blocks."""
         found: dict[str, list[str]] = {}
         for site, patterns in self.devices:
             for path in {os.path.realpath(name) for one in patterns for name in iglob(one)}:
@@ -23,7 +23,7 @@ class Sites:
         return found
 
     def of(self, paths: list[str]) -> list[str]:
-        """The site of each path; '' if none, or more than one, lists it. Blocking."""
+        """Return each path's site, or '' unless exactly one site lists it. This call blocks."""
         found = self.by_device()
         sites = (found.get(os.path.realpath(path), []) for path in paths)
         return [listed[0] if len(listed) == 1 else "" for listed in sites]

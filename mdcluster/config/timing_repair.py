@@ -1,4 +1,4 @@
-"""Find a complete fix for unsafe timings: changing one setting often breaks the next rule."""
+"""A search for a complete fix of unsafe timings, since one change often breaks another rule."""
 
 from collections.abc import Collection
 from dataclasses import asdict, replace
@@ -7,16 +7,16 @@ from mdcluster.core.timing import RULES, Timing, mends, violations
 
 _STEPS_MAX = 100
 _HARDWARE = ("device_timeout_ms", "drift_ppm", "watchdog_ms")
-"""These describe the hosts: another value would satisfy the proof without being true."""
+"""The settings that describe the hardware. Changing them would satisfy the rules only on paper."""
 
 
 def repair(timing: Timing, chosen: Collection[str]) -> dict[str, int]:
-    """Changes that together satisfy every rule; empty if none are found.
+    """Return changes that together satisfy every timing rule, or {} if none are found.
 
-    The settings in `chosen` are changed only where no other setting helps.
+    The settings in `chosen`, which the user has set, are changed only if no other setting helps.
     """
     changes: dict[str, int] = {}
-    raised: dict[str, bool] = {}  # a setting moves one way only, or two rules could alternate
+    raised: dict[str, bool] = {}  # Each setting moves in one direction, or rules could oscillate.
     for _ in range(_STEPS_MAX):
         trial = replace(timing, **changes)
         broken = next((rule for rule in RULES if not rule.holds(trial)), None)
@@ -35,7 +35,7 @@ def repair(timing: Timing, chosen: Collection[str]) -> dict[str, int]:
 
 
 def timing_errors(timing: Timing) -> list[str]:
-    """The violated rules. If several settings must change, the last error lists them all."""
+    """Return an error per violated rule. The last error also lists a fix with several changes."""
     errors, defaults = sorted(violations(timing)), Timing()
     if errors:
         chosen = [name for name, ms in asdict(timing).items() if ms != getattr(defaults, name)]
