@@ -1,4 +1,4 @@
-"""Block devices in a made-up sysfs."""
+"""Block device queries, against a fake sysfs."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The checks that `--check`, the doctor and set-up share."""
+"""The configuration checks that `--check`, `--doctor` and `--setup` share."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The command line of the daemon: what `--check` warns of and refuses; the example of `--help`."""
+"""The daemon's command line: the findings of `--check`, exit codes and process priority."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from mdcluster.daemon.service import Service
 
 @pytest.fixture(autouse=True)
 def no_chronyd(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever this host has."""
+    """Hide this host's own chronyd from the checks."""
     monkeypatch.setattr(host, "ROOT", Path("/nowhere"))
 
 
@@ -57,7 +57,7 @@ def test_two_voters_are_warned_of(tmp_path: Path, capsys: pytest.CaptureFixture[
 def test_a_daemon_that_would_not_start_is_no_warning(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], *, there: bool
 ) -> None:
-    """The exit codes are those of the daemon: 7 for its watchdog, 4 for its address."""
+    """`--check` uses the daemon's exit codes: 7 for a bad watchdog, 4 for a bad address."""
     device = "/dev/null" if there else "/dev/no-watchdog"
     settings = f"[timing]\nwatchdog_ms = 10000\n[fence]\nwatchdog = '{device}'\n"
     assert check(tmp_path, LOCAL, settings) == (0 if there else 7)
@@ -69,7 +69,7 @@ def test_a_daemon_that_would_not_start_is_no_warning(
 def test_an_address_that_this_host_lacks_is_told(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Of several a warning; without any the daemon would not start."""
+    """A missing address is a warning if the node has another address, and an error otherwise."""
     assert check(tmp_path, LOCAL.replace(" a", ",192.0.2.1 a")) == 0
     assert "warning: address 192.0.2.1 of node 'a' is not configured" in capsys.readouterr().err
     assert check(tmp_path, "192.0.2.1 a\n192.0.2.3 b\n192.0.2.4 c\n") == 4
@@ -79,7 +79,7 @@ def test_an_address_that_this_host_lacks_is_told(
 def test_a_clock_that_may_run_too_fast_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The lease of a writer could end late, and another one have been elected by then."""
+    """With fast clock slewing, a writer's lease could last until after the next election."""
     monkeypatch.setattr(host, "ROOT", tmp_path)
     conf, comm = tmp_path / "etc/chrony/chrony.conf", tmp_path / "proc/7/comm"
     for path, text in ((conf, "#maxslewrate 500\nmakestep 1 3\n"), (comm, "chronyd\n")):
@@ -95,7 +95,7 @@ def test_a_clock_that_may_run_too_fast_is_told(
 def test_a_start_that_fails_as_nobody_foresaw_is_tried_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Exit code 1, Python's own, says that the files are wrong: systemd gives up then."""
+    """Python's default exit code 1 means a bad configuration, and systemd would not restart."""
 
     async def run(_: Service) -> None:
         raise RuntimeError("can't start new thread")
@@ -110,7 +110,7 @@ def test_a_start_that_fails_as_nobody_foresaw_is_tried_again(
 
 
 def test_the_daemon_goes_before_others_and_is_not_swapped_out() -> None:
-    """As far as it may: these are capabilities 14 and 23."""
+    """Memory locking needs CAP_IPC_LOCK (bit 14), and SCHED_RR needs CAP_SYS_NICE (bit 23)."""
     program = (
         "from mdcluster.daemon.resources import take_resources; import os; take_resources();"
         "print(open('/proc/self/status').read(), 'Policy:', os.sched_getscheduler(0))"
@@ -129,4 +129,4 @@ def test_background_work_ranks_below_the_rest_of_the_daemon() -> None:
         "show(); in_background()(show)(); show()"
     )
     shown = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # as far as it may be real-time
+    assert shown in (["2", "1", "2"], ["1"] * 3, ["0"] * 3)  # The host may limit the priority.

@@ -1,4 +1,4 @@
-"""CPU time is scarce only while none is idle, and programs other than the daemon use some."""
+"""Detection of scarce CPU time: no CPU is idle, and programs other than the daemon are busy."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Cures keep their data on the way to a client, and mdcadm understands each of them."""
+"""Cures (recommended commands): they reach the client as data, and `mdcadm` can parse them all."""
 
 import ast
 import re
@@ -34,7 +34,7 @@ def _word(node):
 
 
 def _commands():
-    """Of each call that names its option; any other argument becomes `r`."""
+    """Yield each cure in the source that names its option. Variable arguments become "r"."""
     for path in (*ROOT.glob("mdcluster/**/*.py"), *ROOT.glob("daemon/*.py")):
         text = path.read_text()
         for call in ast.walk(ast.parse(text)) if "core.cures" in text else ():
@@ -59,7 +59,7 @@ _CHANGES = re.compile(
     r"|grow|pause|re-add|rejoin|release|remove|replace|resume|stop|transfer|zero-superblock)\b"
 )
 NO_CURES = (
-    # These describe an option.
+    # These messages only describe an option.
     *(
         "manual: ",
         "writer to accept",
@@ -68,10 +68,10 @@ NO_CURES = (
         "--re-add of",
         "cancelled by",
     ),
-    # These are for another node, another cluster, or a later time.
+    # These messages name a command for another node, another cluster, or a later time.
     *("on another node", "leaves its cluster", "admit the node again", "before 6.18", "afterwards"),
 )
-"""Words of the messages that name such an option without recommending a command to run now."""
+"""Phrases of messages that name an option in `_CHANGES` but recommend no command to run now."""
 
 
 def _messages():

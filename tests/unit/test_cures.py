@@ -1,4 +1,4 @@
-"""Every cause and every procedure of TROUBLESHOOTING.md has a test of its cure, or is listed."""
+"""A check that each cause of waiting and each procedure in `TROUBLESHOOTING.md` has a test."""
 
 import re
 from pathlib import Path

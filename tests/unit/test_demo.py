@@ -1,4 +1,4 @@
-"""The demo's pure parts: what it counts, what it reads from members, how it words events."""
+"""The parts of the demo that need no cluster: counters, reads of members, and event texts."""
 
 import time
 from pathlib import Path
@@ -20,7 +20,7 @@ BLOCK_SECTORS = BLOCK_BYTES // 512
 
 @pytest.fixture
 def disks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, Path]:
-    """Two images of 2 MiB with different noise whose data begin at sector 64."""
+    """Create two 2 MiB images with different random contents and a data offset of 64 sectors."""
 
     class FakeSuperblock:
         data_offset_sectors = 64
@@ -34,7 +34,7 @@ def disks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, Path]:
 
 
 def copy(disks: tuple[Path, Path], end_sectors: int) -> None:
-    """Copy [0, end) of the data area, as a resync does."""
+    """Copy the first `end_sectors` of the data area to the second disk, as a resync does."""
     source, target = disks
     data = source.read_bytes()[64 * 512 : (64 + end_sectors) * 512]
     with target.open("r+b") as file:
@@ -65,9 +65,9 @@ def test_nothing_copied_beyond_the_position(disks: tuple[Path, Path]) -> None:
     ("ends", "sectors"),
     [
         ([3 * WINDOW, 4 * WINDOW, 5 * WINDOW], 3 * WINDOW),
-        ([3 * WINDOW, 3 * WINDOW + 512], WINDOW + 512),  # the last one is short
-        ([3 * WINDOW, 9 * WINDOW], 2 * WINDOW),  # clean ranges were left out
-        ([3 * WINDOW, 4 * WINDOW, WINDOW, 2 * WINDOW], 4 * WINDOW),  # another pass, from below
+        ([3 * WINDOW, 3 * WINDOW + 512], WINDOW + 512),  # The last window is short.
+        ([3 * WINDOW, 9 * WINDOW], 2 * WINDOW),  # The resync skipped clean ranges.
+        ([3 * WINDOW, 4 * WINDOW, WINDOW, 2 * WINDOW], 4 * WINDOW),  # A second resync began.
     ],
 )
 def test_windows_add_up(ends: list[int], sectors: int) -> None:

@@ -1,4 +1,4 @@
-"""What the documents name exists: tests, scenarios, planted bugs, files."""
+"""Checks that the tests, scenarios, planted bugs and files named in the documentation exist."""
 
 import re
 from pathlib import Path
@@ -14,7 +14,7 @@ INVARIANTS = (ROOT / "docs/internals/INVARIANTS.md").read_text(encoding="utf-8")
 
 
 def _named(kind: str) -> list[str]:
-    """The names in backquotes on the lines of one kind."""
+    """Return the names in backticks on the "- KIND:" lines of `INVARIANTS.md`."""
     lines = re.findall(rf"^- {kind}: (.*)$", INVARIANTS, re.MULTILINE)
     return [name for line in lines for name in re.findall(r"`([^`]+)`", line)]
 

@@ -1,4 +1,4 @@
-"""The child that reads /proc/mdstat for a daemon with error gates."""
+"""The child process that reads `/proc/mdstat` for a daemon with error gates."""
 
 import os
 import signal

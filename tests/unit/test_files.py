@@ -1,4 +1,4 @@
-"""Files that are none: whoever names one gets an answer in time."""
+"""Size and time limits on reading files, which may turn out to be pipes or devices."""
 
 import os
 import threading
@@ -26,7 +26,7 @@ def test_no_more_is_read_than_was_asked_for(tmp_path: Path) -> None:
 
 
 def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
-    """As in ``--config=<(...)``; its writer may come after its reader."""
+    """`--config=<(...)` passes a pipe, which the writing process may open after the reader."""
     path = tmp_path / "pipe"
     os.mkfifo(path)
     writer = threading.Thread(target=path.write_bytes, args=(b"y" * 200_000,))

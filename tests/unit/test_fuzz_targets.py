@@ -1,4 +1,4 @@
-"""The targets of `make fuzz` on a few seeded mutations, without atheris."""
+"""A short run of the targets of `make fuzz` on seeded mutations, without atheris."""
 
 import random
 

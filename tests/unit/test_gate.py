@@ -1,4 +1,4 @@
-"""The write gate, and attempts to get around it."""
+"""The write gate, and a check that no other code opens a member for writing."""
 
 import ast
 import threading
@@ -109,7 +109,7 @@ def test_a_device_writer_asks_before_every_write(tmp_path: Path, gate: Gate, clo
 
 
 def test_another_thread_sees_a_grant_whole_or_not_at_all(clock: Clock) -> None:
-    """Grants are `(n, 1000 n)`: a mix of two would show as another deadline for that term."""
+    """Term n gets the deadline 1000 * n, so a torn read would pair a term with a wrong deadline."""
     gate = Gate(clock)
     done = threading.Event()
     seen: set[tuple[int, int]] = set()
@@ -127,7 +127,7 @@ def test_another_thread_sees_a_grant_whole_or_not_at_all(clock: Clock) -> None:
     assert all(until_ms == 1000 * term for term, until_ms in seen)
 
 
-# What may open a file for writing, and what keeps it from a member without the gate.
+# The modules that may open files for writing, each with the reason why it bypasses no write gate.
 WRITERS = {
     "mdcluster/members/overwritten.py": "old contents of sectors, in the state directory",
     "mdcluster/members/places.py": "where members were last, in the state directory",
@@ -180,9 +180,8 @@ def _opens_for_writing(tree: ast.AST) -> bool:
         if isinstance(node, ast.Attribute) and node.attr in ("write_bytes", "write_text"):
             return True
         if isinstance(node, ast.Call) and _name_of(node.func) == "open":
-            after_path = (
-                1 if isinstance(node.func, ast.Name) else 0
-            )  # open(path, mode), path.open(mode)
+            # The mode is the second argument of `open`, but the first of `Path.open`.
+            after_path = 1 if isinstance(node.func, ast.Name) else 0
             modes = [a.value for a in node.args[after_path:][:1] if isinstance(a, ast.Constant)]
             modes += [k.value.value for k in node.keywords if isinstance(k.value, ast.Constant)]
             if any(isinstance(m, str) and set(m) & set("wax+") and len(m) < 4 for m in modes):

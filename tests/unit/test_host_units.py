@@ -1,4 +1,4 @@
-"""The parts of the host's integration that need no guest."""
+"""The parts of the host integration that can be tested without a virtual machine."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""What `make install` puts on a host, and what `make uninstall` leaves there."""
+"""The files that `make install` adds to a host, and the files that `make uninstall` keeps."""
 
 import subprocess
 from pathlib import Path

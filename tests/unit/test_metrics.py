@@ -1,4 +1,4 @@
-"""The metrics' setting, server, recorder and alert rules."""
+"""Prometheus metrics: the `listen` setting, the HTTP server, the recorder and the alert rules."""
 
 import asyncio
 import re
@@ -54,7 +54,7 @@ async def test_a_busy_port_and_slow_scrapers_block_nothing(monkeypatch, caplog):
         monkeypatch.setattr(server, name, value)
     caplog.set_level("INFO")
     (port,), renderings, writers = free_ports(1), [], []
-    size = 8 << 20  # more than the socket buffers take
+    size = 8 << 20  # The reply must not fit into the socket buffers.
 
     def collect():
         renderings.append(1)

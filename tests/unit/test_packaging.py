@@ -1,4 +1,4 @@
-"""The files that the package ships; tests/vm/test_package.py installs it."""
+"""The files that the Debian package ships. `tests/vm/test_package.py` tests its installation."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What each release stored still opens; what a later one stores is refused and left alone."""
+"""Stored formats: files of earlier releases open, and newer files are refused and left intact."""
 
 import subprocess
 from dataclasses import replace
@@ -129,7 +129,7 @@ async def test_newer_metadata_on_a_member_is_not_overwritten(module, tmp_path, m
 
 
 def test_leave_record_1():
-    """A record is read by comparing it with the expected one."""
+    """The daemon recognises a leave record by comparing bytes, so the encoding must not change."""
     record = LeaveRecord(str(UUID(int=1)), Life(str(UUID(int=2)), "boot"), 3, clean=True)
     assert encode_record(record) == (FIXTURES / "leave-record-1").read_bytes().ljust(4096, b"\0")
 

@@ -1,4 +1,4 @@
-"""Programs written against a release keep their imports and their calls."""
+"""Compatibility with the imports and call signatures of earlier releases."""
 
 import asyncio
 import inspect
@@ -28,8 +28,8 @@ OVERLOADED = {
     "227e223": ("mdcluster.md.member_io:MemberIo(",),
     "fc30869": (),
 }
-"""The releases disagree on the order of these arguments, so no one signature fits both. The tests
-below make the calls of both."""
+"""For each release, the constructors that the signature check skips. Releases disagree on their
+argument order, so no single signature fits. Separate tests below call them in both orders."""
 
 
 def interface(release):

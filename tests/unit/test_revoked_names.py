@@ -1,4 +1,4 @@
-"""revoked.json: the stored format opens, and a damaged file does not stop the daemon."""
+"""`revoked.json`: the released format opens, and a damaged file does not stop the daemon."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The directory of --sandbox: what is created, kept and refused."""
+"""Creating and reopening the directory of `--sandbox`, and refusing unsuitable directories."""
 
 import shutil
 import socket
@@ -16,7 +16,7 @@ from mdcluster.daemon.sandbox_files import NODES, open_sandbox
 
 @pytest.fixture
 def base():
-    with tempfile.TemporaryDirectory() as folder:  # tmp_path can be too long for sockets
+    with tempfile.TemporaryDirectory() as folder:  # `tmp_path` can be too long for a socket path.
         yield Path(folder)
 
 

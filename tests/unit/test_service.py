@@ -1,4 +1,4 @@
-"""The daemon's start and end, in this process: what must not depend on when something comes."""
+"""The daemon's start, reload and stop, run inside the test process to control their timing."""
 
 import asyncio
 import socket
@@ -38,12 +38,12 @@ LIMIT_S = 60
 
 @pytest.fixture(autouse=True)
 def apart(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A daemon listens to what happens for as long as its process; other tests are none of it."""
+    """Give each test its own event signal, because a daemon never unsubscribes from the signal."""
     monkeypatch.setattr(observe, "observed", Signal())
 
 
 class HangingDisk:
-    """Under the journal: what the lane's thread writes waits until `answer` is set."""
+    """A hung journal disk. Appends from background threads block until `answer` is set."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.asked, self.answer = threading.Event(), threading.Event()
@@ -61,7 +61,7 @@ class HangingDisk:
 
 
 def place_in(base: Path) -> Place:
-    """A cluster of one node, whose files and directories are all below `base`."""
+    """Configure a cluster of one node, with all its files and directories below `base`."""
     clusterips = base / "clusterips"
     clusterips.write_text(f"127.0.0.1:{free_ports(1)[0]} a\n")
     file = load_cluster_file(clusterips)
@@ -73,7 +73,7 @@ def place_in(base: Path) -> Place:
 async def test_the_state_directory_stays_locked_while_a_write_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may still land where the next daemon writes."""
+    """The hung write could still reach the journal after the next daemon has opened it."""
     monkeypatch.setattr(service, "STOP_DEADLINE_S", 0.0)
     monkeypatch.setattr(lane, "CLOSE_S", 0.0)
     disk, daemon = HangingDisk(monkeypatch), Service(place_in(tmp_path), SystemdNotifier())
@@ -114,7 +114,7 @@ async def test_a_signal_during_the_start_reloads_at_its_end(
 
 
 async def test_a_start_that_fails_is_no_part_of_the_history(tmp_path: Path) -> None:
-    """With its address missing for a night it is repeated thousands of times."""
+    """If the node's address is missing overnight, systemd repeats the start thousands of times."""
     place = place_in(tmp_path)
     address = place.line.addresses[0]
     taken = socket.create_server((address.host, address.port))
@@ -124,7 +124,7 @@ async def test_a_start_that_fails_is_no_part_of_the_history(tmp_path: Path) -> N
 
 
 def test_a_file_that_the_next_start_would_refuse_is_not_read_again(tmp_path: Path) -> None:
-    """A node was taken out of clusterips, its fence agent's options were forgotten."""
+    """The administrator removed a node from clusterips but left its fence agent options behind."""
     place = place_in(tmp_path)
     fence = Fencing(agent=Agent(tmp_path / "fence_x", nodes={"gone": {}}))
     place = replace(place, read_settings=lambda: replace(place.settings, fence=fence))
@@ -144,7 +144,7 @@ def test_a_file_that_the_next_start_would_refuse_is_not_read_again(tmp_path: Pat
 def test_no_living_node_is_cut_off_by_a_reload(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, old: str, new: str, why: str
 ) -> None:
-    """It would have to be fenced: its host is reset, or waited for."""
+    """A node that lost its links would have to be fenced, which resets its host or blocks I/O."""
     place, text = place_in(tmp_path), "127.0.0.1:1 a\n127.0.0.1:2 b\n127.0.0.1:3 c\n"
     file = parse_cluster_file(text)
     place = replace(place, cluster_file=file, line=find_self(file, "a", ()))
@@ -180,7 +180,7 @@ async def test_what_would_show_with_the_first_dead_host_is_logged_at_the_start(
 async def test_a_new_node_feeds_no_watchdog_for_what_a_former_one_left_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its state directory was emptied; the others count on the watchdog to end the former node."""
+    """The state directory was emptied. Peers rely on the watchdog to stop the old node's arrays."""
 
     class Driver(EmbeddedDriver):
         strangers = ("md_data",)

@@ -1,4 +1,4 @@
-"""The timings: the proof holds for what is accepted, and what is refused can be mended."""
+"""Timing rules: accepted timings are safe, and each violation comes with a fix that works."""
 
 from dataclasses import fields, replace
 from fractions import Fraction
@@ -30,7 +30,7 @@ spans = st.integers(1, 120_000)
 
 @st.composite
 def timings(draw: st.DrawFn) -> Timing:
-    """Any set within the limits."""
+    """Draw timings whose fields are each within their limits. The timings may violate rules."""
     return short(**{f.name: draw(st.integers(*limits(f.name))) for f in fields(Timing)})
 
 
@@ -57,7 +57,7 @@ def test_the_watchdog_counts_three_times() -> None:
 
 @given(drifts, spans)
 def test_who_stops_is_early_and_who_waits_is_late(drift_ppm: int, span_ms: int) -> None:
-    """By exact fractions: against the slowest and the fastest clock, and one lost tick."""
+    """Exact fractions check the slowest and the fastest clock, with one tick lost to rounding."""
     timing = short(drift_ppm=drift_ppm)
     slow, fast = Fraction(PPM - drift_ppm, PPM), Fraction(PPM + drift_ppm, PPM)
     assert timing.shrink(span_ms) / slow <= span_ms
@@ -68,7 +68,7 @@ def test_who_stops_is_early_and_who_waits_is_late(drift_ppm: int, span_ms: int) 
 
 @given(drifts, st.integers(1, 60_000))
 def test_two_gates_are_never_open_together(drift_ppm: int, lease_ms: int) -> None:
-    """Slowest writer, fastest voter, no delay on the way, the voter's clock read a tick early."""
+    """The worst case is a slow writer clock, a fast voter clock, no delay and one lost tick."""
     timing = short(drift_ppm=drift_ppm, lease_ms=lease_ms)
     gate_shut = Fraction(timing.lease_usable_ms * PPM, PPM - drift_ppm)
     for wait_ms in (timing.sticky_ms, timing.withhold_ms):
@@ -119,7 +119,7 @@ def test_each_inequality_refuses(timing: Timing, name: str) -> None:
 
 
 def test_every_inequality_has_a_case() -> None:
-    """All but 'one gate', which the rounding of the two spans makes true by construction."""
+    """No timings can violate "single writer", because its spans are rounded to satisfy the rule."""
     assert {name for _, name in BROKEN} == {rule.name for rule in RULES} - {"single writer"}
 
 

@@ -1,4 +1,4 @@
-"""The udev rules: what they ask of a member is what the superblock says."""
+"""The udev rules: recognising cluster members by their metadata, and naming arrays."""
 
 import fnmatch
 import re
@@ -19,7 +19,7 @@ def rules_with(text: str) -> list[str]:
 
 
 def asked(rule: str, **names: str) -> str:
-    """What its program prints for a device, as udev keeps it."""
+    """Run the rule's PROGRAM with `names` substituted, and return its output as udev's RESULT."""
     program = re.search(r'PROGRAM=="([^"]*)"', rule)
     assert program is not None
     text = program[1].replace("$$", "\0")
@@ -30,7 +30,7 @@ def asked(rule: str, **names: str) -> str:
 
 
 def kept_away(path: str) -> bool:
-    """Whether a rule finds that this member is the cluster's."""
+    """Return whether a rule marks the device as a cluster member."""
     results = []
     for rule in rules_with('ENV{MDCLUSTER_MEMBER}="1"'):
         wanted = re.search(r'RESULT=="([^"]*)"', rule)

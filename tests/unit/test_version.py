@@ -1,6 +1,6 @@
-"""Builds that store or send different formats have different versions.
+"""A check that the version changes whenever a stored format or a wire format changes.
 
-Otherwise pip does not install one over the other, and a refusal cannot name the version it needs.
+Otherwise pip would not upgrade the old build, and a refusal could not name the required version.
 """
 
 import json
@@ -39,11 +39,11 @@ FORMATS["0.5.0"] = {
     "secret-key": 1,
 }
 FORMATS["0.6.0"] = FORMATS["0.5.0"] | {"feature level": 6, "records": "ea6faab52ed8"}
-"""By version. Never edit a released row: add one, such as `FORMATS["0.6.0"] | {"nonce": 2}`."""
+"""The formats of each version. Never edit a released version's row. Add a new row instead."""
 
 
 def formats_of_this_build(folder):
-    """Every fixture that is named FORMAT-NUMBER counts too, so a new format needs no line here."""
+    """Return this build's format numbers, including any that a fixture named FORMAT-NUMBER has."""
     found = {}
     for path in (ROOT / "tests/fixtures").iterdir():
         if named := re.fullmatch(r"(?!level)([a-z-]+)-(\d+)(\..*)?", path.name):

@@ -1,4 +1,4 @@
-"""The random walk covers every verb, and its model and quota reject what they should."""
+"""The random walk's harness: its coverage of the verbs, its data model and its activity quota."""
 
 import random
 import time
@@ -43,7 +43,7 @@ def acknowledged(cell):
 
 
 def test_every_change_is_a_move_or_excluded_with_a_reason(array):
-    """A state in which everything is offered. If a new verb needs another one, extend it."""
+    """The state below enables every move. Extend the state if a new verb needs something more."""
     nodes = SimpleNamespace(
         topology=TOPOLOGIES["pair"],
         daemons="ab",

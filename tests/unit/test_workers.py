@@ -1,4 +1,4 @@
-"""Deadlines, one access a device at a time, and threads that do not return."""
+"""Worker threads for device I/O: deadlines, one access per device at a time, and hung threads."""
 
 import asyncio
 import gc
