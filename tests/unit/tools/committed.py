@@ -1,4 +1,4 @@
-"""Members of a cluster's array as the daemon leaves them: image files with commits behind them."""
+"""Member images of a cluster array, with commits written by the daemon's own code."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.unit.members.kit import ARRAY, LIVES, NOW_S, Host, after, creation, d
 
 @dataclass
 class Committed:
-    """The array after its latest commit; `paths` by member number."""
+    """An array after its latest commit. `paths` is indexed by member number."""
 
     paths: list[str]
     host: Host
@@ -32,7 +32,7 @@ class Committed:
     at: Stamp
 
     def commit(self, *changes: ArrayChange, skip: tuple[int, ...] = ()) -> None:
-        """One more commit, written to all members but those skipped, which keep the old one."""
+        """Commit `changes`. The members whose numbers are in `skip` keep their old contents."""
         state = after(self.state, *changes, runners=LIVES)
         state = replace(state, updated_s=state.updated_s + 1)
         self.state, self.at = state, self.at.next(1)
@@ -51,7 +51,7 @@ class Committed:
 
     @property
     def superblocks(self) -> list[sb.Superblock]:
-        """What the latest commit makes of each member, whatever stands there now."""
+        """The superblocks that the latest commit prescribes, which may differ from the images."""
         return [project(self.state, self.at, member, NOW_S) for member in self.state.members]
 
     def member(self, number: int) -> Member:
@@ -61,13 +61,13 @@ class Committed:
         patch(self.paths[number], offset_bytes, data)
 
     def change(self, number: int, change: Callable[[sb.Superblock], sb.Superblock]) -> None:
-        """Another superblock on one member, its checksum right."""
+        """Replace one member's superblock with `change(superblock)`, with a correct checksum."""
         one = self.member(number).superblock
         assert one is not None
         self.patch(number, sb.SUPER_OFFSET_BYTES, sb.encode(change(one)))
 
     def change_record(self, number: int, at_seq: int, **changes: object) -> int:
-        """Another record instead of the one of commit (1, at_seq), its seal right; its byte."""
+        """Rewrite the record of commit `at_seq` with a correct checksum. Return its byte offset."""
         member = self.member(number)
         assert member.header is not None
         (record,) = [one for ring in member.rings for one in ring.records if one.seq == at_seq]
@@ -78,7 +78,7 @@ class Committed:
 
 
 def committed(folder: Path, members: int = 2, level: int = 1, *, clean: bool = True) -> Committed:
-    """A created array after three more commits; clean: its first resync is done."""
+    """Create an array and add three commits. `clean` means that no initial resync is needed."""
     host = Host(folder)
     paths = [image(folder, f"m{number}.img") for number in range(members)]
     change = creation(*paths, level=level, clean=clean)

@@ -1,4 +1,4 @@
-"""What several tests of the tools share."""
+"""Fixtures shared by the tests of the tools."""
 
 import time
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ import pytest
 
 @pytest.fixture
 def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Times are printed as of UTC."""
+    """Set the local time zone to UTC, so that printed times are the same on every host."""
     monkeypatch.setenv("TZ", "UTC")
     time.tzset()
     yield

@@ -1,4 +1,4 @@
-"""The JSON Schemas of docs/json: every document that is printed must fit its own."""
+"""Validation of the tools' JSON output against the schemas in `docs/json`."""
 
 from __future__ import annotations
 
@@ -11,19 +11,18 @@ FOLDER = Path(__file__).parents[3] / "docs/json"
 
 
 def names() -> list[str]:
-    """Of all schemas there are, without `.json`."""
     return sorted(path.stem for path in FOLDER.glob("*.json"))
 
 
 def _closed(node):
-    """Readers must accept unknown fields; our own output must have none that is undocumented."""
+    """Forbid undocumented fields in our own output, although the published schemas allow them."""
     if "properties" in node and "type" in node:
         node.setdefault("additionalProperties", False)
     return node
 
 
 def check(name: str, document: object) -> None:
-    """AssertionError with all that does not fit `docs/json/NAME.json`."""
+    """Assert that `document` matches `docs/json/NAME.json`. A failure lists every violation."""
     schema = json.loads((FOLDER / f"{name}.json").read_text(encoding="utf-8"), object_hook=_closed)
     Draft202012Validator.check_schema(schema)
     errors = Draft202012Validator(schema).iter_errors(document)

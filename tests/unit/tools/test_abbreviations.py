@@ -1,4 +1,4 @@
-"""A shortened option in a script keeps its meaning, and --help names every command."""
+"""Checks that abbreviated options keep their meaning, and that `--help` names every command."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What the monitor finds between two looks, and which node's monitor sends it."""
+"""The alerts that the monitor derives from successive polls, and the choice of the sending node."""
 
 import pytest
 
@@ -48,7 +48,7 @@ def look(*arrays: MdstatArray, status: ClusterStatus | None = None) -> Look:
 
 
 def between(*looks: Look, wanted: Wanted = ALL) -> list[tuple[str, ...]]:
-    """What the last of these looks brings."""
+    """Feed the polls to a new tracker, one second apart, and return the alerts of the last poll."""
     tracker = Tracker(wanted)
     for number, one in enumerate(looks):
         found = tracker.see(one, number * 1000)
@@ -203,7 +203,7 @@ def test_a_daemon_that_does_not_answer() -> None:
     assert [alert.event for alert in after] == ["DaemonBack", "Fail"]
 
 
-# --- who sends -----------------------------------------------------------------------------------
+# --- which node sends an alert -------------------------------------------------------------------
 
 FAIL = Alert("Fail", DEVICE, "/dev/sdb")
 
@@ -224,7 +224,7 @@ def test_a_writer_that_dies_takes_no_alert_along() -> None:
         assert box.due([], cluster("", node), 61_000) == []
     assert next_.due([], cluster("b", "b"), 62_000) == [FAIL]
     assert third.due([], cluster("b", "c"), 62_000) == []
-    assert third.due([], cluster("c", "c"), 121_999) == [FAIL]  # b died as well, before its time
+    assert third.due([], cluster("c", "c"), 121_999) == [FAIL]  # b died before the alert expired.
 
 
 def test_without_a_writer_the_first_that_lives_sends() -> None:
@@ -251,7 +251,7 @@ def test_severities() -> None:
     assert list(found.values()) == ["critical", "warning", "info", "critical", "warning", "info"]
 
 
-# --- mdadm.conf ----------------------------------------------------------------------------------
+# --- mdadm.conf, and health alerts ---------------------------------------------------------------
 
 
 def test_mdadm_conf() -> None:
@@ -284,7 +284,7 @@ def test_every_lasting_problem_raises_one_alert_and_so_does_its_end():
     assert told(ill, 1 + UNHEALTHY_MS) == [("Unhealthy", DEVICE), ("Unhealthy", status.name)]
     assert told(ill, 9 * UNHEALTHY_MS) == [] and not tracker.is_timing
     assert told(well, 9 * UNHEALTHY_MS) == [("Healthy", DEVICE), ("Healthy", status.name)]
-    assert between(look(lost))[0][0] == "Unhealthy"  # --oneshot
+    assert between(look(lost))[0][0] == "Unhealthy"  # The first poll alerts at once for --oneshot.
 
 
 def test_a_missing_member_raises_only_mdadms_event():

@@ -1,4 +1,4 @@
-"""The doctor's findings that need two nodes, or a host that a test cannot misconfigure."""
+"""Findings of `--doctor` that need a second node or a misconfigured host, both faked here."""
 
 from pathlib import Path
 
@@ -132,7 +132,7 @@ def test_latency_is_the_mean_between_two_readings():
     [(Code.PERMISSION_DENIED, 0, 4), (Code.BAD_REQUEST, 0, 2), (Code.PREPARE_FAILED, 1, 2)],
 )
 def test_a_daemon_that_is_not_examined(tmp_path, monkeypatch, refusal, fencing_code, doctor_code):
-    """Read-only users and older daemons keep --test-fencing; a daemon that hangs fails it."""
+    """`--test-fencing` passes for a read-only user or an older daemon, but not a hung daemon."""
     (tmp_path / "settings").write_text(AGENT)
     monkeypatch.setattr(fence_test, "SETTINGS_FILE", tmp_path / "settings")
     nodes = (node("a"), node("b"))

@@ -1,4 +1,4 @@
-"""Disks that are half dead: one sector that cannot be read hides nothing else."""
+"""`mdcinspect` on failing disks: one unreadable sector must not hide the remaining metadata."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def array(tmp_path: Path) -> Committed:
 
 @pytest.fixture
 def broken(array: Committed, monkeypatch: pytest.MonkeyPatch) -> Break:
-    """Breaks the sector at this byte of the first member."""
+    """Return a function that makes the first member's sector at a given byte offset unreadable."""
     monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
     return bad_sectors(array.paths[0], monkeypatch)
 
 
 def look(capsys: Capture, view: str, *paths: str) -> dict[str, object]:
-    """An unreadable sector is said, with exit code 2."""
+    """Run a view, expect exit code 2 and one I/O error, and return the view's first JSON entry."""
     assert mdcinspect.main(["--json", view, *paths]) == 2
     out, err = capsys.readouterr()
     assert err.count("Input/output error") == err.count("\n") == 1

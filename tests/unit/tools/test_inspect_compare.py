@@ -1,4 +1,4 @@
-"""mdcinspect compare: who wins, by the daemon's rules, and what differs."""
+"""`mdcinspect compare`: the members that win by the daemon's rules, and the fields that differ."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_failed_member_loses(array: Committed, capsys: Capture) -> None:
     array.fail(1)
     found = compared(capsys, *array.paths, code=1)
     assert words(found)[:2] == [("wins", True), ("faulty", False)]
-    assert words(found)[2] == ("recovering", False)  # the spare took the role
+    assert words(found)[2] == ("recovering", False)  # The spare took the failed member's role.
 
 
 def test_a_removed_member_is_no_member(array: Committed, capsys: Capture) -> None:
@@ -78,7 +78,7 @@ def test_a_removed_member_is_no_member(array: Committed, capsys: Capture) -> Non
 
 
 def test_a_superblock_behind_its_rings_does_not_lose(array: Committed, capsys: Capture) -> None:
-    """A late writer can put an older superblock over a newer one; the commit stands in a ring."""
+    """A former writer's late write can restore an old superblock, but the ring keeps the commit."""
     array.change(1, lambda one: replace(one, events=one.events - 2))
     assert mdcinspect.main(["compare", *array.paths]) == 0
     out = capsys.readouterr().out
@@ -106,7 +106,7 @@ def test_plain_members_by_events(tmp_path: Path, capsys: Capture) -> None:
 def test_a_damaged_superblock_does_not_make_a_failed_member_win(
     array: Committed, capsys: Capture
 ) -> None:
-    """What its own rings say is still known."""
+    """The rings of the damaged member are still readable, and they record the failure."""
     array.fail(1)
     array.patch(0, SUPER_OFFSET_BYTES + 193, b"?")
     found = compared(capsys, *array.paths, code=1)
@@ -114,7 +114,7 @@ def test_a_damaged_superblock_does_not_make_a_failed_member_win(
 
 
 def test_a_writer_killed_between_two_superblocks(array: Committed, capsys: Capture) -> None:
-    """The rings were written before: the one with the older superblock has the same commits."""
+    """Rings are written first, so the member with the older superblock has all the commits."""
     old = array.member(0).superblock
     array.commit()
     array.commit()
@@ -140,7 +140,7 @@ def test_only_the_first_copy_wins_while_a_resync_is_open(
 
 @pytest.mark.parametrize("guarded", [True, False], ids=("cluster", "plain"))
 def test_a_device_that_was_cut_short(tmp_path: Path, capsys: Capture, guarded: bool) -> None:
-    """Its superblock is whole, and tells whose it is."""
+    """The superblock of the truncated device is intact and still identifies the array."""
     paths = committed(tmp_path).paths if guarded else plain_array(tmp_path).paths
     os.truncate(paths[1], 9 << 20)
     found = compared(capsys, *paths, code=1)
@@ -166,7 +166,7 @@ def test_a_device_that_was_cut_short_may_have_the_newest_data(
 def test_a_plain_array_in_use_is_not_at_the_beginning_of_a_resync(
     tmp_path: Path, capsys: Capture
 ) -> None:
-    """md notes no position while it is written to."""
+    """md stores a resync offset of 0 while an array is being written to."""
     plain = plain_array(tmp_path, resync=0)
     assert words(compared(capsys, *plain.paths, code=0)) == [("wins", True), ("resyncing", False)]
     assert mdcinspect.main(["checkpoint", *plain.paths]) == 0
@@ -176,7 +176,7 @@ def test_a_plain_array_in_use_is_not_at_the_beginning_of_a_resync(
 
 
 def test_each_of_three_raid10_members_has_first_copies(tmp_path: Path, capsys: Capture) -> None:
-    """Two copies on three disks: the second chunk begins on the last disk and ends on the first."""
+    """With two copies on three disks, the second chunk's first copy is on the last disk."""
     plain = plain_array(tmp_path, level=10, disks=3, resync=1024)
     assert words(compared(capsys, *plain.paths, code=0)) == [("wins", True)] * 3
     assert words(compared(capsys, *plain.paths[1:], code=0)) == [("wins", True)] * 2
@@ -189,7 +189,7 @@ def test_each_of_three_raid10_members_has_first_copies(tmp_path: Path, capsys: C
 def test_what_was_written_when_all_hosts_went_down_may_differ(
     array: Committed, capsys: Capture
 ) -> None:
-    """No commit says that the lives have ended; their bits are there."""
+    """If all hosts crash at once, no commit records the crash. Only the bitmaps show it."""
     header = array.member(1).header
     assert header is not None
     (slot, *_), nobodys = array.state.slots, header.area.slot_count - 1
@@ -209,7 +209,7 @@ def test_what_a_failed_member_lacks_differs_nowhere_else(tmp_path: Path, capsys:
 
 
 def checkpoint(capsys: Capture, *paths: str) -> tuple[str, str]:
-    """Its word for the resync, and what it says for the case that no host runs the array."""
+    """Return the checkpoint view's resync state, and its "if no host runs it" line or ""."""
     assert mdcinspect.main(["--json", "checkpoint", *paths]) == 0
     (one,) = json.loads(capsys.readouterr().out)["checkpoint"]
     assert mdcinspect.main(["checkpoint", *paths]) == 0
@@ -226,7 +226,7 @@ def test_members_not_given_are_named(array: Committed, capsys: Capture) -> None:
 def test_the_half_that_was_left_behind_does_not_win_without_a_hint(
     tmp_path: Path, capsys: Capture, view: str
 ) -> None:
-    """A plain mirror went on without it: by its own superblock the other one is as good."""
+    """The missing member may be newer, which the given member's superblock cannot show."""
     plain = plain_array(tmp_path)
     assert mdcinspect.main([view, plain.paths[1]]) == 0
     hint = "not given, or not readable: role 0; it may be newer"
@@ -247,7 +247,7 @@ def test_a_plain_member_that_is_recovering_is_not_read(tmp_path: Path, capsys: C
 def test_two_halves_of_a_plain_array_that_went_on_alone(
     tmp_path: Path, capsys: Capture, behind: int, away: int
 ) -> None:
-    """Each says of the other that it has failed: none wins, and nobody is told to wipe one."""
+    """Each half lists the other as failed, so neither half may win."""
     plain = plain_array(tmp_path)
     others = plain.superblocks[0].dev_roles[2:]
     for number, roles in ((0, (0, away)), (1, (away, 1))):

@@ -1,4 +1,4 @@
-"""Whatever stands on a device, mdcinspect ends in time, in bounds, and without a traceback."""
+"""Fuzzing of `mdcinspect`: any contents must end in bounded time and memory, without traceback."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ INTERESTING = st.one_of(
     st.integers(270336, 270336 + 131072),
     st.integers(270336 + 32 * 131072, 270336 + 32 * 131072 + 8 * 4096),
 )
-"""Superblock, nonce and headers, the first ring, the first slots."""
+"""Byte offsets in the superblock, the nonce and headers, the first ring, and the first slots."""
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def array(tmp_path: Path) -> Committed:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is wrong stays wrong: the second look need not wait."""
+    """Skip the pause between scans, because the images do not change during a run."""
     monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
 
 
@@ -106,7 +106,7 @@ NUMBERS = st.one_of(st.integers(0, 300), st.integers(0, (1 << 64) - 1))
 def test_any_number_in_a_sealed_superblock(
     view: str, field: str, number: int, array: Committed, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A right checksum proves nothing: any field may hold anything."""
+    """A correct checksum does not make the fields valid."""
     one = array.superblocks[1]
     if not isinstance(getattr(one, field), int):
         return
@@ -135,13 +135,13 @@ def test_any_state_in_a_sealed_record(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     if not any(one.seq == 8 for ring in array.member(1).rings for one in ring.records):
-        return  # an example before this one has replaced it
+        return  # An earlier Hypothesis example has replaced the record.
     array.change_record(1, 8, payload=payload, term=term)
     check(view, array.paths, capsys)
 
 
 def full_area(path: Path) -> str:
-    """A member with as many and as large bitmap slots as there can be, each of every other bit."""
+    """Create a member with the most and largest bitmap slots, in which every second bit is set."""
     chunk = 128
     covered = bitmap.SLOT_BYTES_MAX * 8 * chunk
     area = layout.AreaLayout(layout.AREA_OFFSET_BYTES, 32, 64, bitmap.SLOT_BYTES_MAX)
@@ -170,7 +170,7 @@ def limited() -> None:
 @pytest.mark.parametrize("view", VIEWS)
 @pytest.mark.extended
 def test_the_largest_area_stays_in_bounds(view: str, tmp_path: Path) -> None:
-    """In half a GiB of address space, the interpreter and its libraries included."""
+    """The limit is 512 MiB of address space, including the interpreter and its libraries."""
     path = full_area(tmp_path / "full.img")
     done = subprocess.run(
         [sys.executable, "-m", "mdcluster.tools.mdcinspect", "--json", view, path],

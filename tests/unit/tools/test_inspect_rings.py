@@ -1,4 +1,4 @@
-"""`mdcinspect rings`: what was committed, in words that a person can read."""
+"""`mdcinspect rings`: committed states are shown with their field names."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""mdcinspect verify: each way in which whole blocks contradict each other is one clear line."""
+"""`mdcinspect verify`: each kind of damaged or inconsistent metadata is reported in one line."""
 
 from __future__ import annotations
 
@@ -60,10 +60,10 @@ def test_an_internal_bitmap_that_md_would_refuse(
     array = plain_array(tmp_path, disks=4)
     patch(array.paths[0], BITMAP_AT_BYTES, bytes(4096))
     write_bitmap(array.paths[1], array.superblocks[1], uuid=UUID(int=1))
-    patch(array.paths[2], BITMAP_AT_BYTES + 4, b"\x06")  # a version of later kernels
+    patch(array.paths[2], BITMAP_AT_BYTES + 4, b"\x06")  # Only later kernels use bitmap version 6.
     roles = (0, 1, 2, *[sb.ROLE_SPARE] * 125)
     array.change(3, lambda one: replace(one, dev_roles=roles))
-    patch(array.paths[3], BITMAP_AT_BYTES, bytes(4096))  # mdadm --grow leaves spares out
+    patch(array.paths[3], BITMAP_AT_BYTES, bytes(4096))  # `mdadm --grow` gives spares no bitmap.
     assert mdcinspect.main(["--json", "verify", *array.paths]) == 1
     document = json.loads(capsys.readouterr().out)
     found = [(one["device"], one["kind"]) for one in document["problems"]]
@@ -75,7 +75,7 @@ def test_an_internal_bitmap_that_md_would_refuse(
 def test_bad_blocks_that_md_has_noted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     array = plain_array(tmp_path)
     write_log(array.paths[1], struct.pack("<QQ", 100 << 10 | 8, 5000 << 10 | 3))
-    assert mdcinspect.main(["verify", *array.paths]) == 0  # left over: the superblock has none
+    assert mdcinspect.main(["verify", *array.paths]) == 0  # The superblock does not enable the log.
     capsys.readouterr()
     features = sb.FEATURE_BITMAP | sb.FEATURE_BAD_BLOCKS
     array.change(1, lambda one: replace(one, feature_map=features))
@@ -182,7 +182,7 @@ DAMAGES: list[tuple[str, str, Callable[[Committed], object], str]] = [
 
 
 def _named(one: object) -> str:
-    """The same in every process, where tests run in several."""
+    """Return a test ID without memory addresses, so that parallel test workers agree on the IDs."""
     return "" if callable(one) else str(one)[:50]
 
 
@@ -232,7 +232,7 @@ def test_two_states_of_one_commit(array: Committed, capsys: pytest.CaptureFixtur
 def test_a_state_that_cannot_be(
     changes: dict[str, object], array: Committed, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """In whole records of all members: a right seal proves nothing."""
+    """Every member has the invalid state in a record whose checksum is correct."""
     state = replace(array.state, resync_sectors=0, **changes)  # type: ignore[arg-type]
     payload = ENTRY_CODEC.encode(Entry(state.uuid, array.at, state))
     for number in (0, 1):
@@ -240,7 +240,7 @@ def test_a_state_that_cannot_be(
     assert mdcinspect.main(["verify", *array.paths]) == 1
     assert capsys.readouterr().err.count("holds an invalid state") == 2
     assert mdcinspect.main(["checkpoint", *array.paths]) == 0
-    assert "no, " not in capsys.readouterr().out  # the superblocks tell as much
+    assert "no, " not in capsys.readouterr().out  # By their superblocks, all members are current.
 
 
 def test_a_member_that_was_removed(array: Committed, capsys: pytest.CaptureFixture[str]) -> None:
@@ -269,7 +269,7 @@ def test_clones_and_arrays_of_one_name(
 def test_an_area_with_fewer_rings_than_voters(
     array: Committed, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The writer has one there, too: superblocks are never newer than all rings."""
+    """The writer always takes a ring, so a superblock newer than all rings is still an error."""
     for number in (0, 1):
         member = array.member(number)
         assert member.header is not None

@@ -1,4 +1,4 @@
-"""What is printed of members with --json fits docs/json, for sound and for damaged members."""
+"""The `--json` output about intact and damaged members, checked against `docs/json`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ ACTIONS = ("examine", "examine-bitmap", "examine-badblocks", "query")
 
 @pytest.fixture
 def paths(tmp_path: Path) -> list[str]:
-    """A cluster's array with a failed member, a plain one, a torn one, one of nothing."""
+    """Create a cluster array with a failed member, a plain array, a torn member and a junk file."""
     made = committed(tmp_path, 3)
     made.fail(1)
     (tmp_path / "torn").mkdir()

@@ -1,6 +1,6 @@
-"""docs/json is complete, says what it is about, and knows all that the daemon can answer.
+"""Checks that the schemas in `docs/json` are listed and cover the daemon's replies and events.
 
-What the commands print of a real cluster is held against it in tests/cluster/test_json.py.
+`tests/cluster/test_json.py` checks the output of a real cluster against the same schemas.
 """
 
 import json
@@ -68,12 +68,12 @@ def test_alerts(alert: Alert) -> None:
 
 
 def test_every_field_of_an_event_is_described() -> None:
-    """All facts that are told anywhere in the daemon, by their names in the source."""
+    """The test collects the field names from the `notify` calls in the core's source."""
     facts = {"late_ms", "was", "gap_ms", "what", "by", "start", "version"}
     for file in (ROOT / "mdcluster/core").rglob("*.py"):
         for call in re.findall(r"notify\(\s*([^()]*(?:\([^()]*\)[^()]*)*)\)", file.read_text()):
             facts |= set(re.findall(r"\b(\w+)=", call))
-    facts -= {"key"}  # told as the array
+    facts -= {"key"}  # The event stream renames "key" to "array".
     assert len(facts) > 10
     schema = json.loads((schemas.FOLDER / "events.json").read_text())
     assert facts <= set(schema["properties"])

@@ -1,6 +1,6 @@
-"""Every option in every mode, against the parser of the installed mdadm.
+"""Every option in every mode, compared with the parser of the installed mdadm.
 
-mdadm prints its version and exits as soon as it reaches --version, so nothing is carried out.
+mdadm prints its version and exits as soon as it reaches `--version`, so no command is carried out.
 """
 
 import pytest
@@ -29,7 +29,7 @@ VALUES = {
     "config": "none",
 }
 REJECTED_AFTER_PARSING = {
-    ("-C x -l10 -n2 -b clustered a b", "spare-devices"),  # too few devices
+    ("-C x -l10 -n2 -b clustered a b", "spare-devices"),  # The line has no devices for spares.
     ("-A x", "no-degraded"),
     ("-G x -n3", "size"),
     ("-G x -n3", "bitmap"),

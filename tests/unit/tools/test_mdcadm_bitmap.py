@@ -1,4 +1,4 @@
-"""--examine-bitmap, --examine-badblocks and --query against the installed mdadm, line by line."""
+"""`--examine-bitmap`, `--examine-badblocks` and `--query`, compared with the installed mdadm."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ LOOPS = pytest.mark.skipif(
 
 @contextmanager
 def loop(path: str) -> Iterator[str]:
-    """A read-only loop device: mdadm looks for a member's bitmap on block devices only."""
+    """Attach a read-only loop device. mdadm looks for a member's bitmap only on block devices."""
     made = subprocess.run(
         ["losetup", "--read-only", "--find", "--show", path],
         capture_output=True,
@@ -61,7 +61,7 @@ def test_a_plain_members_bitmap(options: list[str], tmp_path: Path, capsys: Capt
 def test_bitmaps_of_md_s_own_cluster(
     chunk_bytes: int, blocks: int, tmp_path: Path, capsys: Capture
 ) -> None:
-    """One after the other, in whole blocks, however long each is."""
+    """md-cluster stores the nodes' bitmaps consecutively, each padded to whole 4 KiB blocks."""
     array = plain.plain_array(tmp_path, log=False)
     for slot in range(3):
         head = struct.pack(
@@ -157,7 +157,7 @@ def test_query(tmp_path: Path, capsys: Capture) -> None:
 
 
 def test_query_of_a_cluster_that_does_not_answer(tmp_path: Path, capsys: Capture) -> None:
-    """Other hosts may be using the array."""
+    """The array must not be called inactive, because other hosts may be running it."""
     member = images.write_images(tmp_path).paths[0]
     assert mdcadm.main(["-Q", "--socket", str(tmp_path / "none"), member]) == 0
     assert "device undetected raid1 array." in capsys.readouterr().out

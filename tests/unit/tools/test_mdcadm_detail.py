@@ -1,4 +1,4 @@
-"""--detail, --mdstat and --cluster from fixed data: golden text, and the regexes of monitoring."""
+"""The output of `--detail`, `--mdstat` and `--cluster` for fixed sample data."""
 
 import io
 import re
@@ -63,7 +63,7 @@ Consistency Policy : bitmap
 
        1       8       16        -      faulty   /dev/sdb
        2       0        0        -      spare   missing
-"""  # noqa: W291  mdadm prints a blank after the state
+"""  # noqa: W291  mdadm prints a space after the state.
 
 
 def test_detail_is_mdadms_line_by_line() -> None:
@@ -71,7 +71,7 @@ def test_detail_is_mdadms_line_by_line() -> None:
 
 
 def raid10(states: str, layout: int = 0x102) -> ArrayDetail:
-    """A raid10 whose roles are in sync (U) or removed (_)."""
+    """Return a raid10 with one role per character of `states`: "U" is in sync, "_" is removed."""
     members = tuple(
         MemberInfo(n, n, MemberWord.IN_SYNC, f"d{n}", f"/dev/sd{n}", 8, n)
         for n, state in enumerate(states)
@@ -208,7 +208,7 @@ def test_whatever_the_daemon_says_ends_in_lines(name: str, number: int) -> None:
     assert "\x1b" not in text + detail.brief_text(array) + detail.export_text(array)
 
 
-# --- mdstat ------------------------------------------------------------------------------
+# --- mdcadm --mdstat ---------------------------------------------------------------------
 
 MDSTAT_GOLDEN = """\
 Personalities : [raid1] [raid10] 
@@ -225,7 +225,7 @@ md_old : inactive my_disk.img[0]
       500 blocks super 1.2
        
 unused devices: <none>
-"""  # noqa: W291, W293  the kernel prints these blanks
+"""  # noqa: W291, W293  The kernel prints the same trailing spaces.
 
 
 def test_mdstat_is_the_kernels_line_by_line() -> None:
@@ -238,7 +238,7 @@ def test_mdstat_matches_the_regexes_of_monitoring() -> None:
     assert status == [("1046528", "2", "1", "U_"), ("2093056", "4", "4", "UUUU")]
     bar = text.splitlines()[3]
     for pattern, found in (
-        (r"= *([0-9.]+)%", "12.6"),  # node_exporter (procfs), telegraf, check_mk
+        (r"= *([0-9.]+)%", "12.6"),  # node_exporter, telegraf and check_mk parse this field.
         (r"\((\d+/\d+)\)", "132096/1046528"),
         (r"finish=([0-9.]+)min", "0.1"),
         (r"speed=(\d+)[A-Z]", "132096"),
@@ -274,7 +274,7 @@ def test_the_bar_is_always_as_long(position: int, end: int, speed: int) -> None:
     assert line.index("]") == 22
 
 
-# --- cluster -----------------------------------------------------------------------------
+# --- mdcadm --cluster and --why ----------------------------------------------------------
 
 CLUSTER_GOLDEN = """\
    Cluster : blue (0f0f0f0f-1111-2222-3333-444444444444)

@@ -1,4 +1,4 @@
-"""mdcadm --events: filters, restarts of the daemon, readers that go, against a fake daemon."""
+"""`mdcadm --events` against a fake daemon: filters, daemon restarts and closed pipes."""
 
 import json
 import re
@@ -26,7 +26,7 @@ LIMIT_S = 60
 
 
 class Reader:
-    """One `mdcadm --events` in a process of its own."""
+    """A child process that runs `mdcadm --events`."""
 
     def __init__(self, path: Path, *words: str) -> None:
         command = [sys.executable, "-m", "mdcluster.tools.mdcadm", "--events", *words]
@@ -152,7 +152,7 @@ def test_every_kind_that_is_told_is_known() -> None:
         text = file.read_text()
         told |= set(re.findall(r"(?:notify|tell)\(\s*\"(\w+)\"", text))
         told |= set(re.findall(r"self\._notify\(\"(\w+)\"\)", text))
-    told |= {"io_held", "io_resumed"}  # one of the two
+    told |= {"io_held", "io_resumed"}  # The regexes miss the conditional that selects these kinds.
     assert told == set(KINDS)
 
 

@@ -1,4 +1,4 @@
-"""mdcadm --examine against the installed mdadm, byte for byte, on several members at once."""
+"""`mdcadm --examine` on several members, compared byte for byte with the installed mdadm."""
 
 import os
 import shutil
@@ -17,7 +17,7 @@ from tests.unit.metadata import images
 
 @pytest.fixture
 def members(tmp_path: Path) -> list[str]:
-    """Two members of a raid1, and a third as its spare."""
+    """Create the two members of a raid1, and a spare."""
     made = images.write_images(tmp_path)
     spare = tmp_path / "spare.img"
     shutil.copy(made.paths[0], spare)
@@ -93,7 +93,7 @@ def test_one_bad_device_does_not_hide_the_others(
     raw = bytearray(torn.read_bytes())
     raw[sb.SUPER_OFFSET_BYTES + 100] ^= 1
     torn.write_bytes(raw)
-    assert mdcadm.main(["--examine", *members]) == 0  # as mdadm
+    assert mdcadm.main(["--examine", *members]) == 0  # mdadm also exits with 0 here.
     captured = capsys.readouterr()
     assert captured.out.count("Magic : a92b4efc") == 3
     assert " - expected " in captured.out

@@ -1,4 +1,4 @@
-"""mdadm's grammar as tables: what is understood as what, and what is refused with which words."""
+"""mdadm's command-line grammar: tables of accepted lines, and of refused lines with messages."""
 
 import os
 import shlex
@@ -214,7 +214,7 @@ def test_assemble_mode() -> None:
 def test_all_of_mdadms_grammar_is_read(
     line: str, mode: str, array: str, found: str, given: str
 ) -> None:
-    """Whether the cluster honours it is another question."""
+    """`grammar.read` only parses. A later step refuses options that clusters do not support."""
     command = grammar.read(shlex.split(line))
     assert isinstance(command, Command)
     assert (command.mode, command.array) == (mode, array)
@@ -231,7 +231,7 @@ def test_help_and_version_need_no_mode_and_end_the_line() -> None:
 
 
 def test_what_begins_as_one_option_of_mdadm_is_that_one() -> None:
-    assert grammar._find_long("ch").name == "chunk"  # and not --check-timing
+    assert grammar._find_long("ch").name == "chunk"  # mdadm's option wins over `--check-timing`.
     assert grammar._find_long("daemon").name == "daemonise"
     assert grammar._find_long("relo").name == "reload"
 
@@ -450,7 +450,7 @@ def test_what_is_no_size(text: str) -> None:
 
 
 def test_a_link_to_an_array_is_that_array(tmp_path: Path) -> None:
-    """As udev makes them: /dev/disk/by-id/md-uuid-... -> ../../md_data."""
+    """udev creates such links, for example `/dev/disk/by-id/md-uuid-...` to `../../md_data`."""
     link = tmp_path / "md-name-host:data"
     link.symlink_to("/dev/md_data")
     assert values.array_name(str(link)) == "data"

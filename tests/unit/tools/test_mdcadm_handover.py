@@ -1,4 +1,4 @@
-"""What is not the cluster's goes to the real mdadm, here a script that writes down its words."""
+"""Passing commands for local arrays on to mdadm, faked by a script that records its arguments."""
 
 import json
 import os
@@ -33,7 +33,7 @@ sys.exit(7)
 
 
 class Host:
-    """md127 and md8 are arrays of this host, md_data is one of the cluster."""
+    """A fake host with the local arrays md127 and md8, and the cluster array md_data."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -56,7 +56,7 @@ class Host:
         (root / "plain").write_bytes(bytes(1 << 20))
 
     def run(self, line: str, **env: str) -> tuple[int, str, list[str] | None]:
-        """Exit code, stderr, and the words that the script was given."""
+        """Run `mdcadm`. Return its exit code, its stderr, and mdadm's arguments or None."""
         self.said.unlink(missing_ok=True)
         words = shlex.split(line.replace("@", str(self.root)))
         done = subprocess.run(
@@ -154,7 +154,7 @@ def test_what_is_the_hosts_own_goes_to_mdadm_unchanged(host: Host) -> None:
 def test_misc_mode_takes_each_device_by_itself(
     host: Host, line: str, handed: str, said: str
 ) -> None:
-    """Exit codes are or-ed, as in mdadm."""
+    """The exit codes of the devices are combined with a bitwise OR, as in mdadm."""
     refused = {**NONE, "action": ["there is no array"]}
     with FakeDaemon(host.socket, answers(refused)) as daemon:
         code, err, words = host.run(line)
@@ -174,7 +174,7 @@ def test_what_is_the_clusters_or_may_be_does_not(host: Host) -> None:
 
 
 def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: Host) -> None:
-    """But not where the path is that of a device, which is the host's."""
+    """`/dev/md127` could mean either the local or the cluster array, so that path is refused."""
     known = {**NONE, "arrays": ARRAYS._replace(arrays=(ARRAYS.arrays[0]._replace(name="127"),))}
     with FakeDaemon(host.socket, answers(known)):
         (host.root / "dev/md/127").symlink_to("../md127")
@@ -188,7 +188,7 @@ def test_an_array_that_the_daemon_knows_by_that_name_is_the_clusters(host: Host)
 
 
 def test_no_array_is_made_where_the_host_has_its_own(host: Host) -> None:
-    """A script that goes on with `mkfs` would meet that one."""
+    """A script that ran `mkfs` after the creation would overwrite the local array."""
     with FakeDaemon(host.socket, answers(NONE)) as daemon:
         for name in ("/dev/md8", "/dev/md/own"):
             code, err, words = host.run(f"-C {name} -l1 -n1 -f @/plain")
@@ -211,7 +211,7 @@ def test_without_a_daemon_only_what_is_certain_is_handed_over(host: Host) -> Non
     for line in (*HANDED_IF_ASKED, *(line for line, _ in KEPT)):
         code, _, words = host.run(line)
         assert code in (1, 2) and words is None, line
-    assert host.run("-D /dev/md8")[2] is not None  # it only looks
+    assert host.run("-D /dev/md8")[2] is not None  # `--detail` writes nothing, so it is safe.
 
 
 def test_no_mdadm_and_one_that_is_mdcadm_are_told(host: Host) -> None:

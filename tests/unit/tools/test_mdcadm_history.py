@@ -1,4 +1,4 @@
-"""mdcadm --history: lines and documents, all pages, and what is no longer kept."""
+"""`mdcadm --history`: text and JSON output, paging, and the count of dropped entries."""
 
 import json
 from collections.abc import Callable, Iterator

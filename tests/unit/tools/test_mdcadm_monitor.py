@@ -1,4 +1,4 @@
-"""mdcadm --monitor from its words to programs, mails and its end, against a fake daemon."""
+"""`mdcadm --monitor` against a fake daemon: options, alert programs, mail and termination."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""How a wait is shown: a bar on a terminal, lines in a pipe, no colours where none are wanted."""
+"""The progress display of `mdcadm --wait`: a bar on a terminal, lines in a pipe, and NO_COLOR."""
 
 import asyncio
 import io
@@ -25,7 +25,7 @@ HALF = SYNC._replace(position_sectors=SYNC.end_sectors // 2)
 
 
 class Pass:
-    """Half done until `go_on` is called."""
+    """A fake recovery that stays half done until `go_on` is called."""
 
     def __init__(self) -> None:
         self._over = asyncio.Event()
@@ -137,7 +137,7 @@ def test_a_pipe_gets_lines(sync: Pass, path: Path) -> None:
 
 
 def test_a_bar_is_not_sent_too_often(sync: Pass, path: Path) -> None:
-    """Its thread draws it again whether it has moved or not: over a slow line that is felt."""
+    """A thread redraws the bar even without progress, and frequent redraws clog a slow link."""
     with Terminal(waiting(path)) as terminal:
         terminal.until(lambda text: "50.0%" in text)
         times: list[float] = []

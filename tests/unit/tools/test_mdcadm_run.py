@@ -1,4 +1,4 @@
-"""mdcadm from its words to its exit code, against a fake daemon on a real socket."""
+"""Whole `mdcadm` commands, from arguments to exit code, against a fake daemon on a real socket."""
 
 import io
 import json
@@ -42,7 +42,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def run(path: Path, capsys: pytest.CaptureFixture[str]) -> Run:
-    """Runs one command line: exit code, stdout, stderr."""
+    """Return a function that runs a command line and returns its exit code, stdout and stderr."""
 
     def call(line: str) -> tuple[int, str, str]:
         code = mdcadm.main([*shlex.split(line), f"--socket={path}"])
@@ -65,7 +65,7 @@ async def slow_stop(request: Request, sink: ReplySink) -> None:
 
 
 async def managed(request: Request, sink: ReplySink) -> None:
-    """One step after the other, until one is of a device called `used`."""
+    """Report each step as done, but refuse the request at the first device named "used"."""
     steps = request.args["steps"]
     for count, step in enumerate(steps):
         if step["device"].endswith("/used"):
@@ -239,7 +239,7 @@ def test_stop_scan_stops_what_is_active_with_a_proposal_each(run: Run, path: Pat
 
 
 def test_stop_scan_goes_on_behind_one_that_is_in_use(run: Run, path: Path) -> None:
-    """As mdadm does (stop_scan)."""
+    """mdadm's `stop_scan` behaves the same way."""
 
     async def stop(request: Request, sink: ReplySink) -> None:
         if request.args["array"] == "data":
@@ -324,7 +324,7 @@ def test_adopt_is_one_request_for_all_its_devices(run: Run, path: Path) -> None:
 def test_the_daemon_is_given_devices_from_the_root(
     run: Run, path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str, asked: str
 ) -> None:
-    """It has another working directory; --fail and --remove also know the kernel's names."""
+    """The daemon has another working directory. `--fail` and `--remove` also take kernel names."""
     here = tmp_path / "disks"
     here.mkdir()
     for name in ("d1", "null"):
@@ -416,9 +416,9 @@ def test_detail_and_its_exit_codes(run: Run, path: Path) -> None:
     with FakeDaemon(path, answers(GOOD)):
         assert run("-D data")[0] == 0
         assert run("-D data")[1].startswith("/dev/md/data:\n")
-        assert run("-D /dev/md5")[1].startswith("/dev/md5:\n")  # scripts look for what they said
+        assert run("-D /dev/md5")[1].startswith("/dev/md5:\n")  # Scripts expect the name they gave.
         assert run("-Dt data")[0] == 1
-        assert run("-Ds")[1].count("ARRAY /dev/md/data") == 1  # the other one is stopped
+        assert run("-Ds")[1].count("ARRAY /dev/md/data") == 1  # The second array is stopped.
         assert len(json.loads(run("-Ds --json")[1])["arrays"]) == len(ARRAYS.arrays)
         assert "   devices=" in run("-Db -v data")[1]
         assert "   devices=" not in run("-Db -v data --no-devices")[1]
@@ -453,7 +453,7 @@ async def in_use(request: Request, sink: ReplySink) -> None:
 def test_create_asks_before_it_overwrites_something(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, said: str, code: int, last: str
 ) -> None:
-    """`yes | mdadm --create ...` stands in many a howto."""
+    """Many guides use `yes | mdadm --create ...`, so the answer may come from a pipe."""
     monkeypatch.setattr(sys, "stdin", io.StringIO(said))
     with FakeDaemon(path, answers({"create": in_use})):
         found, out, err = run("-C data -l1 -n2 /dev/sdb /dev/sdc")
@@ -477,7 +477,7 @@ def test_create_says_what_is_in_the_way_where_nobody_can_answer(
 def test_create_asks_before_it_reads_the_answer(
     run: Run, path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """`ssh host mdcadm --create ...` has a pipe for stdin that stays open until somebody types."""
+    """Under `ssh host mdcadm --create ...`, stdin is a pipe that blocks until the user types."""
     seen = []
 
     def typed() -> str:
@@ -493,7 +493,7 @@ def test_create_asks_before_it_reads_the_answer(
 
 @pytest.mark.parametrize("closed", ["2>&-", ">&-", "<&-"])
 def test_closed_streams_lead_nowhere(path: Path, closed: str) -> None:
-    """As old shutdown scripts have it: what is asked for is done all the same."""
+    """Old shutdown scripts close the standard streams, and the command must still succeed."""
     with FakeDaemon(path, answers({"stop": slow_stop, **GOOD})):
         for words in ("--stop data old", "--detail data"):
             line = f"{sys.executable} -m mdcluster.tools.mdcadm {words} --socket={path} {closed}"
@@ -564,7 +564,7 @@ def test_help_and_version(run: Run) -> None:
     assert set(re.findall(r"--([a-z-]+)", out)) <= set(OPTIONS)
     assert "--fail" not in run("-C -h")[1].partition("Options of create")[2].partition("Example")[0]
     assert run("--version")[1].startswith("mdcadm - v")
-    assert " mdadm - v4.2" in run("--version")[1]  # what libblockdev looks for
+    assert " mdadm - v4.2" in run("--version")[1]  # libblockdev searches for this text.
 
 
 @pytest.mark.parametrize("mode", [mode for mode in Mode if mode is not Mode.AUTODETECT])
@@ -610,7 +610,7 @@ sys.exit(f"imported: {sorted(bad)}" if bad else code)
 
 
 def test_detail_imports_little(path: Path) -> None:
-    """It has 100 ms from exec to exit: no ZeroMQ, no event loop, no terminal library."""
+    """`--detail` must finish within 100 ms, which leaves no time for importing large libraries."""
     with FakeDaemon(path, answers(GOOD)):
         done = subprocess.run(
             [sys.executable, "-c", LEAN, "--detail", "data"],

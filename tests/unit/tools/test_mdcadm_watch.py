@@ -1,4 +1,4 @@
-"""mdcadm --watch: what fits a window, what is sent to a terminal, lines in a pipe."""
+"""`mdcadm --watch`: the layout for each window size, and the output to terminals and pipes."""
 
 import asyncio
 import json
@@ -60,7 +60,7 @@ def shown(scene: Scene, width: int, height: int) -> str:
     return "\n".join(line.plain.rstrip() for line in lines)
 
 
-# --- what fits -----------------------------------------------------------------------------------
+# --- layout --------------------------------------------------------------------------------------
 
 WIDE = """\
 blue at 22:13, seen from a: writer b, term 3, 2 of 3 voters, 2 needed                         q:quit
@@ -121,7 +121,7 @@ def test_a_small_window_counts_what_it_has_no_room_for() -> None:
     assert shown(SCENE, 1, 3) == "b"
     many = SCENE._replace(arrays=tuple(NAMED[0]._replace(name=f"d{n:02}") for n in range(64)))
     lines = shown(many, 80, 24).splitlines()
-    assert 22 <= len(lines) <= 24  # an array is shown whole or not at all
+    assert 22 <= len(lines) <= 24  # Lines may stay unused, because an array is never cut in half.
     assert lines[lines.index("Arrays: 64") + 1].startswith("  /dev/md/d00  raid1")
     assert f"  ... {64 - sum('/dev/md/d' in line for line in lines)} more" in lines
     assert "Waiting: 1" in lines and lines[-1].startswith("  22:10:00")
@@ -174,7 +174,7 @@ def test_progress() -> None:
     assert progress(whole) == f"recover [{'=' * 20}] 100.0%  5 KiB/s  3:20:00 left"
 
 
-# --- on a terminal -------------------------------------------------------------------------------
+# --- output to a terminal ------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -183,7 +183,7 @@ def path(tmp_path: Path) -> Path:
 
 
 class World:
-    """What the fake daemon answers, to be changed while it runs."""
+    """The fake daemon's replies, which a test may change while the daemon runs."""
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {
@@ -207,7 +207,7 @@ def test_a_key_ends_it_and_the_terminal_is_as_before(path: Path, key: bytes, cod
         screen = terminal.until(lambda text: "my disk.img" in text)
         assert screen.splitlines()[1] == "Nodes: 2 of 3 alive"
         assert terminal.attributes() != terminal.mode
-        terminal.press(b"\x1a?")  # neither stops nor ends it
+        terminal.press(b"\x1a?")  # Ctrl-Z and unknown keys must not suspend or end the watch.
         terminal.press(key)
         assert terminal.end() == code
         assert terminal.attributes() == terminal.mode
@@ -246,7 +246,7 @@ def test_only_what_changed_is_sent(path: Path) -> None:
         terminal.until(lambda text: "50.0%" in text)
         told = re.split(rb"\x1b\[(\d+);1H", terminal.sent[before:])
         lines = dict(zip(told[1::2], told[2::2], strict=True))
-        lines.pop(b"1", None)  # it tells the time: a minute may have begun
+        lines.pop(b"1", None)  # The header shows the time, so it changes when a minute begins.
         (line,) = lines.values()
         assert b"recover" in line and len(line) < 100
         terminal.press(b"q")
@@ -338,7 +338,7 @@ def test_the_last_column_is_not_wiped(tmp_path: Path) -> None:
         assert out.read() == "\x1b[2J\x1b[1;1Habcd\x1b[2;1Habc\x1b[K"
 
 
-# --- in a pipe -----------------------------------------------------------------------------------
+# --- output to a pipe ----------------------------------------------------------------------------
 
 
 class Reader:
@@ -367,14 +367,14 @@ def test_a_pipe_gets_a_snapshot_for_each_change(path: Path) -> None:
     with world.daemon(path) as daemon:
         reader = Reader(path)
         assert "Arrays: 3" in reader.block()
-        world.answers["status"] = CALM._replace(lease_ms_left=1)  # changes nothing
+        world.answers["status"] = CALM._replace(lease_ms_left=1)  # This must print no snapshot.
         daemon.publish("sync_moved", array="data")
         world.answers["status"] = CALM._replace(writer="a", term=4)
         daemon.publish("writer_changed", node="a", term=4)
         blocks = [reader.block()]
         while "writer a, term 4" not in blocks[-1][0]:
             blocks.append(reader.block())
-        assert len(blocks) <= 2  # what the stream told of its begin may be one of its own
+        assert len(blocks) <= 2  # The stream's opening event may cause one extra snapshot.
         assert reader.end() == (130, "")
 
 
@@ -412,7 +412,7 @@ def test_it_ends_when_nobody_reads(path: Path) -> None:
         assert reader.process.wait(20) == 0
 
 
-# --- what is a change ----------------------------------------------------------------------------
+# --- deciding whether the display has changed ----------------------------------------------------
 
 
 def test_clocks_are_no_change_and_a_percent_is() -> None:

@@ -1,4 +1,4 @@
-"""The cluster's arrays beside those of this host's kernel, as programs read them."""
+"""The mdstat text that merges the cluster's arrays with the local arrays of this host's kernel."""
 
 import re
 
@@ -50,14 +50,14 @@ def test_whatever_the_kernel_says_the_clusters_arrays_are_there(odd: str) -> Non
     assert mdstat(MDSTAT.arrays, odd).count("md_data : active") == 1
 
 
-# --- as monitoring reads it ------------------------------------------------------------------
+# --- parsing by monitoring tools -------------------------------------------------------------
 
 STATUS_LINE = re.compile(r"(\d+) blocks .*\[(\d+)/(\d+)\] \[([U_]+)\]")
 SYNC = tuple(map(re.compile, (r"\((\d+/\d+)\)", r"= (.+)%", r"finish=(.+)min", r"speed=(.+)[A-Z]")))
 
 
 def seen_by_an_exporter(text: str) -> dict[str, str]:
-    """State or pass of each array, read as github.com/prometheus/procfs reads them."""
+    """Return each array's sync operation or else its state, parsed as prometheus/procfs does."""
     lines, found = text.split("\n"), {}
     for at, line in enumerate(lines):
         if not line.strip() or line[0] == " " or line.startswith(("Personalities", "unused")):

@@ -1,4 +1,4 @@
-"""--examine of metadata that only mdadm reads, mdadm.conf in all its forms, and --export."""
+"""`--examine` of metadata that only mdadm reads, the forms of `mdadm.conf`, and `--export`."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""What is made of the table of options is committed as it is made, and works."""
+"""Manual pages and shell completions: the committed files are up to date, and they work."""
 
 import os
 import re
@@ -58,7 +58,7 @@ PAGES = sorted((ROOT / "docs/man").iterdir())
 
 
 def shown(page: Path) -> str:
-    """The page as a reader sees it, in lines that are not broken."""
+    """Return the page as `man` renders it, at a width that avoids line wrapping."""
     done = subprocess.run(
         ["man", "--warnings", "-l", str(page)],
         env={**os.environ, "MANWIDTH": "300", "LC_ALL": "C"},
@@ -119,13 +119,13 @@ def test_the_page_of_the_settings_has_every_key_with_its_default() -> None:
 
 
 def test_the_example_of_clusterips_is_one() -> None:
-    text = example(ROOT / "docs/man/clusterips.5").replace("key=...", "")  # placeholders
+    text = example(ROOT / "docs/man/clusterips.5").replace("key=...", "")  # These are placeholders.
     nodes = parse_cluster_file(text).nodes
     assert [node.name for node in nodes] == ["alpha", "beta", "gamma", "delta"]
 
 
 def complete(line: str, answer: str = "return 1") -> list[str]:
-    """What bash offers at the end of the line. answer: what mdcadm does when it is asked."""
+    """Return bash's completions for `line`. `answer` is the shell code that fakes `mdcadm`."""
     words = re.findall(r"=|[^ =]+", line) + ([""] if line.endswith(" ") else [])
     script = f"""
 mdcadm() {{ {answer}; }}

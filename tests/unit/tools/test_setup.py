@@ -1,4 +1,4 @@
-"""The pure parts of --setup: its command line, its choices and its edits."""
+"""The parts of `--setup` that need no host: its arguments, automatic choices and file edits."""
 
 import tomllib
 
