@@ -1,1 +1,1 @@
-"""Tests of the configuration."""
+"""Tests of `mdcluster.config`."""

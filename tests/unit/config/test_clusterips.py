@@ -1,4 +1,4 @@
-"""``/etc/clusterips``: what is read, every mistake with its place, and who this node is."""
+"""`/etc/clusterips`: parsing, the position of each error, and finding this node's own line."""
 
 import re
 from pathlib import Path
@@ -24,7 +24,7 @@ EXAMPLE = Path(__file__).parents[3] / "clusterips.example"
 
 
 def mistakes(text: str | bytes) -> list[str]:
-    """The mistakes of a text, as ``line:column: text``."""
+    """Return the errors in `text`, each formatted as "line:column: message"."""
     with pytest.raises(ClusterFileError) as caught:
         parse_cluster_file(text, "f")
     assert str(caught.value) == "\n".join(map(str, caught.value.mistakes))
@@ -231,7 +231,7 @@ names = st.from_regex(r"n[A-Za-z0-9_-]{0,20}", fullmatch=True)
 
 @st.composite
 def cluster_files(draw: st.DrawFn) -> ClusterFile:
-    """Any valid file: unique names and addresses, at least one voter."""
+    """Draw a valid file, with unique names and addresses and at least one voter."""
     every = draw(
         st.lists(
             st.builds(Address, hosts, st.integers(1, 65535)), min_size=1, max_size=9, unique=True

@@ -1,4 +1,4 @@
-"""A mistyped line is reported with its place and with what was probably meant."""
+"""Typos in clusterips, which are reported with their line number and a suggested correction."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The identity of a node: made once, kept, never replaced; one daemon per state directory."""
+"""The node's identity, which is created once and never replaced, and the state directory's lock."""
 
 import errno
 import os
@@ -20,7 +20,7 @@ from mdcluster.daemon.errors import EXIT_STATE_FULL, EXIT_STATE_UNUSABLE, exit_c
 
 
 def start(state_dir: Path) -> identity.Identity:
-    """One life of a daemon."""
+    """Load or create the identity as a starting daemon does, then release the lock."""
     with StateLock.acquire(state_dir) as lock:
         found = load_or_create(lock)
         if found.new:
@@ -41,7 +41,7 @@ def test_made_once_and_kept(tmp_path: Path) -> None:
 
 
 def test_a_first_start_that_ended_early_is_gone_on_with(tmp_path: Path) -> None:
-    """Its journal may be there, or not."""
+    """The identity still counts as new, even if the interrupted start created a journal."""
     with StateLock.acquire(tmp_path) as lock:
         begun = load_or_create(lock)
     (tmp_path / "journal").touch()
@@ -164,7 +164,7 @@ def test_a_state_directory_that_cannot_be(tmp_path: Path, name: str) -> None:
 def test_a_full_state_directory_is_tried_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By systemd, which does so for this exit code alone of all that are about the directory."""
+    """A full disk has its own exit code, so that systemd restarts the daemon."""
 
     def full(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -1,4 +1,4 @@
-"""Keys in clusterips and in the state directory; mdclusterd --keygen and --check."""
+"""Keys in clusterips and in the state directory, and `mdclusterd --keygen` and `--check`."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""``/etc/mdcluster.toml``: defaults, every key, and every mistake with its place."""
+"""`/etc/mdcluster.toml`: defaults, every key, and the position of each error."""
 
 from dataclasses import fields, replace
 from pathlib import Path
@@ -71,7 +71,7 @@ LONG = "[fence.agent.nodes.a]\n" + "".join(f"x{n} = '{'y' * 250}'\n" for n in ra
 
 
 def mistakes(text: str | bytes) -> list[str]:
-    """The mistakes of a text, as ``line:column: text`` (or ``text`` without a place)."""
+    """Return the errors in `text`, each prefixed with "line:column: " if the position is known."""
     with pytest.raises(SettingsError) as caught:
         parse_settings(text, "f")
     assert str(caught.value) == "\n".join(map(str, caught.value.mistakes))
@@ -223,7 +223,6 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
 
 
 def render(settings: Settings) -> str:
-    """The settings as a file."""
     parts = {
         "cluster": {"name": settings.cluster_name},
         **{

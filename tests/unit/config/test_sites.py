@@ -1,4 +1,4 @@
-"""Sites in clusterips and mdcluster.toml, and what --check says of them."""
+"""Sites in clusterips and `mdcluster.toml`, and the warnings of `--check` about them."""
 
 import pytest
 

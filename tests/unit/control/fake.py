@@ -1,4 +1,4 @@
-"""A control server in a thread of its own, so that the synchronous client can be tried on it."""
+"""A control server that runs in its own thread, for testing synchronous clients."""
 
 import asyncio
 import threading
@@ -14,7 +14,7 @@ READY_MAX_S = 60.0
 
 
 class FakeDaemon:
-    """Serves ``handler`` on ``path`` while it is entered; ``requests`` are those it has seen."""
+    """A context manager that serves `handler` on `path` and records all requests in `requests`."""
 
     def __init__(self, path: Path, handler: Handler, keepalive_s: float = 5.0) -> None:
         self.path = path
@@ -61,7 +61,7 @@ class FakeDaemon:
 
 
 def answers(given: dict[str, Any]) -> Handler:
-    """A handler that answers each verb with its data; text in a list is a refusal."""
+    """Return a handler that replies with `given[verb]`: data, `[refusal text]`, or a handler."""
 
     async def handle(request: Request, sink: ReplySink) -> None:
         data = given.get(request.verb)

@@ -1,4 +1,4 @@
-"""Fixed data of a small cluster, for round trips and golden outputs."""
+"""Sample replies of a small cluster, for round-trip tests and expected outputs."""
 
 from mdcluster.control.arrays import (
     ArrayBrief,

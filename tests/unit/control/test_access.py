@@ -1,4 +1,4 @@
-"""Read-only clients, and the user that a proposal id names."""
+"""Access control: read-only clients, and verification of the user named in a proposal ID."""
 
 import asyncio
 import json

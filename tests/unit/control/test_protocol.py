@@ -1,4 +1,4 @@
-"""The lines on the control socket: what is accepted, what is refused, and how it says so."""
+"""The control socket's JSON lines: encoding, validation and error messages."""
 
 import json
 from typing import Any

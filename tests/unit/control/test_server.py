@@ -1,4 +1,4 @@
-"""Server and client over a real unix socket: replies, events, limits, retries, bad company."""
+"""The control server and client over a Unix socket: replies, events, limits, retries, bad peers."""
 
 import asyncio
 import contextlib
@@ -71,7 +71,7 @@ async def serving(
 
 
 class Peer:
-    """A raw connection, for what the client would never send."""
+    """A raw connection, for sending lines that the real client would never send."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -173,12 +173,15 @@ def test_the_socket_is_chosen_by_option_then_environment(monkeypatch: pytest.Mon
     assert socket_path("/tmp/option.sock") == "/tmp/option.sock"
 
 
-# --- a daemon that misbehaves ------------------------------------------------------------
+# --- the client against a faulty daemon --------------------------------------------------
 
 
 @contextlib.contextmanager
 def scripted(path: Path, *scripts: bytes | None) -> Iterator[list[bytes]]:
-    """Serves one connection for each script: reads a line, sends it (None: nothing), closes."""
+    """For each script, accept a connection, read a line, send the script's bytes and close.
+
+    A script of None sends nothing and keeps the connection open. Yield the list of lines read.
+    """
     lines: list[bytes] = []
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(path))
@@ -192,7 +195,7 @@ def scripted(path: Path, *scripts: bytes | None) -> Iterator[list[bytes]]:
                 if script is None:
                     over.wait(WAIT_MAX_S)
                 else:
-                    with contextlib.suppress(BrokenPipeError):  # the client has read enough
+                    with contextlib.suppress(BrokenPipeError):  # The client may disconnect early.
                         peer.sendall(script)
 
     thread = threading.Thread(target=serve, daemon=True)
@@ -207,7 +210,7 @@ def scripted(path: Path, *scripts: bytes | None) -> Iterator[list[bytes]]:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The client's: it goes on while the client sleeps, and when a test says so."""
+    """Fake the client's clock. It advances when the client sleeps or a test changes `clock[0]`."""
     now_s = [0.0]
 
     def sleep(seconds: float) -> None:
@@ -230,7 +233,7 @@ def test_a_lost_request_is_sent_again_under_the_same_proposal(path: Path) -> Non
 def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
     path: Path, clock: list[float]
 ) -> None:
-    """It is expected back for as long as a restart may take."""
+    """The client first retries for `PATIENCE_S`, in case the daemon is only restarting."""
 
     def leave(reply: Reply) -> None:
         path.unlink()
@@ -246,7 +249,7 @@ def test_a_daemon_that_dies_for_good_leaves_the_outcome_unknown(
 
 
 def test_a_wait_of_days_outlasts_any_number_of_restarts(path: Path, clock: list[float]) -> None:
-    """Patience begins anew with each reply."""
+    """Each reply resets the client's deadline for reconnecting."""
     waiting = encode(Reply(NO_ID, State.WAITING))
     restarts = 2 * client_module.WAIT_PATIENCE
     done = encode(Reply(NO_ID, State.DONE, "", {"waited": True}))
@@ -288,7 +291,7 @@ def test_a_stranger_on_the_socket_is_an_error(path: Path, sent: bytes, said: str
         client.call(Verb.STATUS, NoArgs())
 
 
-# --- limits ------------------------------------------------------------------------------
+# --- the server's limits and error handling ----------------------------------------------
 
 
 async def test_bad_lines_get_a_clear_error_and_the_connection_stays(path: Path) -> None:
@@ -326,7 +329,7 @@ async def test_garbage_from_many_clients_does_no_harm(path: Path) -> None:
                     pass
             peer.close()
         async with asyncio.timeout(WAIT_MAX_S):
-            while server.client_count:  # noqa: ASYNC110  nothing tells
+            while server.client_count:  # noqa: ASYNC110  There is no event to wait for.
                 await asyncio.sleep(0)
         peer = await Peer.of(path)
         peer.send(1, "status")
@@ -360,7 +363,7 @@ async def test_clients_are_bounded_and_a_place_is_given_back(path: Path) -> None
         one_more.close()
         peers.pop().close()
         async with asyncio.timeout(WAIT_MAX_S):
-            while server.client_count == CLIENTS_MAX:  # noqa: ASYNC110  nothing tells
+            while server.client_count == CLIENTS_MAX:  # noqa: ASYNC110  No event signals this.
                 await asyncio.sleep(0)
         again = await Peer.of(path)
         again.send(1, "status")
@@ -428,7 +431,7 @@ async def test_a_client_that_goes_without_reading_leaves_nothing_behind(path: Pa
             await asyncio.to_thread(lazy.sendall, b'{"id":1,"verb":"none"}\n' * 1000)
             lazy.shutdown(socket.SHUT_WR)
             async with asyncio.timeout(WAIT_MAX_S):
-                while (  # noqa: ASYNC110 - the kernel does not announce it
+                while (  # noqa: ASYNC110  No event signals that a descriptor was closed.
                     server.client_count or len(os.listdir("/proc/self/fd")) > before + 1
                 ):
                     await asyncio.sleep(0.01)
@@ -505,7 +508,7 @@ async def test_an_answer_too_long_for_a_line_becomes_a_refusal(path: Path) -> No
         peer.close()
 
 
-# --- the socket itself -------------------------------------------------------------------
+# --- creating and removing the socket file -----------------------------------------------
 
 
 async def test_the_socket_is_for_its_owner_only_and_goes_with_the_server(path: Path) -> None:

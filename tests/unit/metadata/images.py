@@ -1,4 +1,4 @@
-"""Arrays for the tests of the on-disk formats: values, and image files made of them."""
+"""Sample metadata and member images for the tests of the on-disk formats."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def device_uuid(number: int) -> UUID:
 def superblock(
     level: int = 1, raid_disks: int = 2, number: int = 0, size_bytes: int = SIZE_BYTES
 ) -> sb.Superblock:
-    """Member `number` of a fresh array, as its first commit leaves it."""
+    """Return the superblock of member `number` of a new array, after the first commit."""
     plan = layout.plan_layout(size_bytes, level, raid_disks)
     return sb.Superblock(
         set_uuid=ARRAY,
@@ -96,12 +96,12 @@ def record(
 
 
 def open_gate() -> None:
-    """A check that lets every write through."""
+    """Allow every write. This function stands in for the write gate's check."""
 
 
 @dataclass(frozen=True)
 class Images:
-    """The members of one array as files."""
+    """The image files of one array's members, with the metadata that was first written to them."""
 
     paths: list[str]
     superblocks: list[sb.Superblock]
@@ -112,20 +112,20 @@ class Images:
             device.write(offset_bytes, data)
 
     def patch(self, number: int, offset_bytes: int, data: bytes) -> None:
-        """Damage: any bytes anywhere."""
+        """Overwrite bytes at any offset. Unlike `write`, this method needs no alignment."""
         patch(self.paths[number], offset_bytes, data)
 
     def change(
         self, number: int, change: Callable[[sb.Superblock], sb.Superblock]
     ) -> sb.Superblock:
-        """Write a member's superblock anew."""
+        """Write `change(original superblock)` to member `number`, and return the new superblock."""
         made = change(self.superblocks[number])
         self.write(number, sb.SUPER_OFFSET_BYTES, sb.encode(made))
         return made
 
 
 def write_images(folder: Path, level: int = 1, raid_disks: int = 2) -> Images:
-    """A whole array: superblocks, areas, six commits of voters 0 and 1, one dirty slot."""
+    """Create an array's images, each with six commits by voters 0 and 1 and dirty bitmap slot 1."""
     made = [superblock(level, raid_disks, number) for number in range(raid_disks)]
     images = Images([], made, [header(one) for one in made])
     for number, (one, area) in enumerate(zip(made, images.headers, strict=True)):

@@ -1,4 +1,4 @@
-"""Bit operations against a plain set of integers."""
+"""Bitmap operations, compared with a Python set of bit numbers, and the choice of chunk sizes."""
 
 from __future__ import annotations
 

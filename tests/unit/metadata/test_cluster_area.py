@@ -1,4 +1,4 @@
-"""The area's header: two copies, torn and damaged ones, unknown versions."""
+"""The cluster area's header: its two copies, torn and damaged copies, and unknown versions."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_torn_between_two_generations(cut: int) -> None:
 
 
 def _sealed(raw: bytearray) -> bytes:
-    """A header whose checksum is right whatever it says."""
+    """Return `raw` with a correct checksum, whatever its fields contain."""
     return bytes(raw[:-16]) + cluster_area.digest(bytes(raw[:-16]))
 
 

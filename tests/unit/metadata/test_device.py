@@ -1,4 +1,4 @@
-"""Devices: read-only opens, steady reads, and no write without the caller's check."""
+"""Device access: read-only opens, rereading until stable, and the gate check before each write."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.unit.metadata.images import open_gate
 
 
 class GateShutError(Exception):
-    """What a caller's gate raises."""
+    """A stand-in for the error that a closed write gate raises."""
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def test_unsteady_bytes_are_read_again_but_not_for_ever(
 
 
 def test_several_reads_are_of_one_moment(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A write between the reads of one run shows, though each block by itself is steady."""
+    """A write between two reads is detected, although each block alone would look stable."""
     writes = iter([False, True, False, False])
     with DeviceReader(path) as reader:
 

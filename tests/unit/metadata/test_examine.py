@@ -1,4 +1,4 @@
-"""Our words for a superblock against those of the installed mdadm, byte for byte."""
+"""The `--examine` text of a superblock, compared byte for byte with the installed mdadm's."""
 
 from __future__ import annotations
 

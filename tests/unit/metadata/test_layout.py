@@ -1,4 +1,4 @@
-"""Where things stand: mdadm's sizes, room for the area, and what is too small."""
+"""The layout of a member: mdadm's data offsets, space for the cluster area, and minimum sizes."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def test_adoption_takes_a_coarser_bitmap_where_there_is_little_room(tib: int) ->
 
 
 def test_bitmaps_cover_whole_chunks() -> None:
-    """As md has it: an odd number of chunks over all devices leaves half a pair."""
+    """An odd total of chunks leaves half a mirrored pair, which md excludes from the array."""
     shape = replace(images.superblock(), level=10, raid_disks=3, size_sectors=71 << 10)
     for layout_, chunks in ((0x102, 106), (0x103, 71)):
         made = replace(shape, layout=layout_, chunksize_sectors=1 << 10)

@@ -1,4 +1,4 @@
-"""The inspector: what it prints, its exit codes, and that it opens nothing for writing."""
+"""`mdcinspect`: its output, its exit codes, and checks that it opens no member for writing."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_sound_array_is_shown_read_only(
 
 STRACE = shutil.which("strace")
 HARMLESS = {"openat", "fstat", "lseek", "ioctl", "fadvise64", "preadv", "preadv2", "close"}
-"""The system calls that may meet a member at all; of ioctl only the question for its size."""
+"""The system calls allowed on a member. The only allowed ioctl is BLKGETSIZE64."""
 
 
 @pytest.mark.skipif(STRACE is None, reason="strace is not installed here")
@@ -77,7 +77,7 @@ HARMLESS = {"openat", "fstat", "lseek", "ioctl", "fadvise64", "preadv", "preadv2
 def test_no_system_call_could_write_to_a_member(
     view: str, sound: Committed, tmp_path: Path
 ) -> None:
-    """Of the whole run, whatever way python or a library goes."""
+    """strace also sees the calls that Python or a library makes without using `os.open`."""
     before = [(Path(path).stat().st_mtime_ns, Path(path).read_bytes()) for path in sound.paths]
     log = tmp_path / "strace.log"
     command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", view, *sound.paths]
@@ -205,7 +205,7 @@ def test_a_nonce_is_shown_before_there_is_an_array(
     nonce = Nonce(UUID(int=5), UUID(int=6), b"n" * 16)
     raw[NONCE_OFFSET_BYTES : NONCE_OFFSET_BYTES + 4096] = encode_nonce(nonce)
     fresh.write_bytes(raw)
-    assert mdcinspect.main(["--json", "quorum-disk", str(fresh)]) == 1  # no member yet
+    assert mdcinspect.main(["--json", "quorum-disk", str(fresh)]) == 1  # The disk is no member yet.
     out, err = capsys.readouterr()
     (array,) = json.loads(out)["quorum-disk"]
     assert (array["cluster_name"], array["voters"]) == (None, [])
@@ -218,7 +218,7 @@ def test_a_nonce_is_shown_before_there_is_an_array(
 
 
 def at_work(monkeypatch: pytest.MonkeyPatch, goes_on: Callable[[], object]) -> None:
-    """Whichever member is read: before the next one is, the array has gone on."""
+    """Simulate an active array by calling `goes_on` after each member is read."""
     real = scan.read_member
 
     def reading(path: str, with_rings: bool = True) -> scan.Member:
@@ -233,7 +233,7 @@ def at_work(monkeypatch: pytest.MonkeyPatch, goes_on: Callable[[], object]) -> N
 def test_members_of_an_array_at_work_are_not_out_of_date(
     view: str, sound: Committed, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in a resync of many disks: no two of them are ever read with the same commit."""
+    """During a resync of many disks, no two members may ever be read at the same commit."""
     at_work(monkeypatch, sound.commit)
     assert mdcinspect.main([view, *sound.paths]) == 0
     out, err = capsys.readouterr()
@@ -258,7 +258,7 @@ def test_nor_are_those_of_a_plain_one(
 def test_one_that_is_out_of_date_is_told_beside_other_damage(
     sound: Committed, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is said of it has another commit at each look."""
+    """The message about the failed member names a different commit in each scan."""
     sound.fail(1)
     monkeypatch.setattr(mdcinspect, "LOOK_PAUSE_S", 0.0)
     at_work(monkeypatch, sound.commit)
@@ -286,7 +286,7 @@ def test_damage_is_exit_1_and_one_line_each(
 def test_nothing_ends_in_a_traceback(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Names that the terminal's encoding does not have, and Ctrl-C while a disk is read."""
+    """The cases are a name that stdout cannot encode, and Ctrl-C during a scan."""
     array = plain_array(tmp_path, name="Grün")
     command = [sys.executable, "-m", "mdcluster.tools.mdcinspect", "compare", *array.paths]
     coded = os.environ | {"PYTHONIOENCODING": "ascii"}
@@ -351,7 +351,7 @@ def test_a_terminal_gets_a_table_of_rich(
 def test_any_path_can_be_printed(
     view: str, terminal: bool, pair: Images, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A name that is no UTF-8, or that would colour the terminal."""
+    """The path is not valid UTF-8, and it contains a terminal colour sequence."""
     path = os.fsdecode(os.fsencode(pair.paths[0]) + b"\xff\x1b[31m\n")
     os.rename(pair.paths[0], path)
     out = io.TextIOWrapper(io.BytesIO(), encoding="utf-8")

@@ -1,4 +1,4 @@
-"""What stock md keeps beside its superblock; mdadm reads the same."""
+"""Reading the internal bitmap and the bad block log of a plain md member."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_bit_that_is_set_says_so(tmp_path: Path, bits: bytes) -> None:
 
 
 def test_bits_behind_the_end_do_not_count(tmp_path: Path) -> None:
-    """The helper fills the rest of the block with ones, as md may leave it."""
+    """Only 9 chunks exist. md may leave the bits beyond them set, as `write_bitmap` does."""
     array = plain.plain_array(tmp_path, mib=17)
     one = replace(array.superblocks[0], size_sectors=128 * 9)
     plain.write_bitmap(array.paths[0], one, b"\x00\xfe")
@@ -97,10 +97,10 @@ def test_features_that_cannot_be_adopted(tmp_path: Path, bit: int) -> None:
 
 @compares
 def test_mdadm_reads_the_images_so(tmp_path: Path) -> None:
-    """The oracle: these are what stock tools take for an array with bitmap and log."""
+    """mdadm confirms that the test images have a valid bitmap and bad block log."""
     array = plain.plain_array(tmp_path)
     plain.write_bitmap(array.paths[0], array.superblocks[0], b"\x07")
-    alone = tmp_path / "bitmap"  # mdadm takes a file for a bitmap file, not for a member
+    alone = tmp_path / "bitmap"  # mdadm treats a regular file as a bitmap file, not as a member.
     alone.write_bytes(Path(array.paths[0]).read_bytes()[8192 : 8192 + 4096])
     said = [
         run(*words).stdout

@@ -1,4 +1,4 @@
-"""Rings of commits: order, torn and foreign records, and what one voter's next record is."""
+"""Commit rings: record order, torn and foreign records, and the index of a voter's next record."""
 
 from __future__ import annotations
 

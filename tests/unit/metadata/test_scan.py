@@ -1,4 +1,4 @@
-"""What is said about a set of devices: fresh, stale, failed, torn, foreign, copied, cut short."""
+"""Scans of members that are current, stale, failed, torn, foreign, cloned or truncated."""
 
 from __future__ import annotations
 
@@ -213,7 +213,7 @@ def test_two_clusters_in_one_array(pair: Images) -> None:
     pair.write(1, offset, cluster_area.encode_header(other))
     array = the_array(pair)
     assert "which cluster owns the array" in str(array.problems[0])
-    assert len(array.members[1].all_problems) == 8  # its records are the first cluster's
+    assert len(array.members[1].all_problems) == 8  # The 8 commit records name the first cluster.
 
 
 def test_newest_record_of_all_rings(pair: Images) -> None:

@@ -1,4 +1,4 @@
-"""Bitmap slots with and without md's own head: no bit is lost on the way from one to the other."""
+"""Adding and removing md's bitmap header in a slot, which must never lose a set bit."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +14,7 @@ ROOM = SIZE - bitmap.HEAD_BYTES
 
 
 def made(chunks: set[int]) -> bytes:
-    """A raw slot with these set."""
+    """Return a slot without a header in which the bits of `chunks` are set."""
     raw = bytearray(SIZE)
     for chunk in chunks:
         bitmap.set_range(raw, chunk, chunk + 1)
@@ -25,7 +25,7 @@ bits = st.builds(made, st.sets(st.integers(0, 8 * ROOM - 1), max_size=60))
 
 
 def holds(raw: bytes, wanted: bytes) -> bool:
-    """Whether whoever reads this slot finds all that is wanted."""
+    """Return whether a reader of the slot `raw` finds every bit that is set in `wanted`."""
     found = slot.bits_of(raw).ljust(SIZE, b"\0")
     return bitmap.union((found, wanted)) == found
 
@@ -46,7 +46,7 @@ def test_nothing_is_to_be_done_where_it_stands_right(raw: bytes) -> None:
 
 @given(bits, st.booleans(), st.sets(st.integers(0, SIZE // SECTOR - 1)))
 def test_no_bit_is_lost_wherever_it_is_cut_short(raw: bytes, to_head: bool, new: set[int]) -> None:
-    """new: the sectors of the write under way that were written."""
+    """`new` is the set of sectors that each interrupted write has reached."""
     before = raw if to_head else HEAD + raw[:ROOM]
     after = slot.laid_out(before, HEAD if to_head else b"")
     for data in after:

@@ -1,4 +1,4 @@
-"""The md superblock: round trips, checksum, and what is said about bytes that are none."""
+"""The md superblock: round trips, the checksum, and the errors for invalid bytes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which accelerator guests get."""
+"""The choice of the accelerator for guests, such as KVM or TCG."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The pure parts of the vm tier's bench: clocks of guests, medians, saved rounds, tables."""
+"""The VM benchmark's calculations: guest clock offsets, medians, saved rounds and tables."""
 
 import pytest
 from hypothesis import given
@@ -26,7 +26,7 @@ SPAN = st.integers(0, 10**9)
 def test_a_clock_is_known_within_its_error(
     ahead: int, there: int, back: int, others: list[int]
 ) -> None:
-    """However long the way there and back took, also if slower answers were heard beside it."""
+    """The error bound holds for any round-trip delays, and slower samples do not widen it."""
     samples = [Sample(0, there + ahead, there + back)]
     samples += [Sample(0, slow + ahead, there + back + slow) for slow in others]
     clock = clock_of(samples)

@@ -1,4 +1,4 @@
-"""What a guest boots from: the archive, the shell file with its settings, QEMU's command line."""
+"""A guest's boot inputs: the initramfs archive, the settings file and QEMU's command line."""
 
 import dataclasses
 import shutil
@@ -81,7 +81,7 @@ def test_a_disk_of_its_own_is_not_shared() -> None:
 
 
 def test_no_guest_has_a_way_out() -> None:
-    """Its only network card ends at the lab's switch, its host's files are read-only."""
+    """The guest's only network card leads to the lab's switch, and host files are read-only."""
     command = " ".join(MACHINE.command())
 
     assert command.count("-netdev") == 1

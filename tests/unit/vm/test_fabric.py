@@ -1,4 +1,4 @@
-"""Where the switch between the guests sends a frame, and what a cut stops."""
+"""Frame forwarding in the lab's virtual switch, including cut and delayed links."""
 
 from tests.vm.standalone.fabric import Count, Fabric
 
@@ -11,7 +11,7 @@ def address(name: str) -> bytes:
 
 
 def frame(source: str, target: str | None, size: int = 60) -> bytes:
-    """To one guest, or to all."""
+    """Return an Ethernet frame. A `target` of None means broadcast."""
     head = (address(target) if target else BROADCAST) + address(source) + b"\x08\x00"
     return head.ljust(size, b"\0")
 
@@ -47,7 +47,7 @@ def test_a_frame_to_a_known_address_goes_there_alone() -> None:
 
 def test_an_address_moves_with_its_guest() -> None:
     fabric = fabric_of_three()
-    fabric.forward("node3", frame("node2", None))  # node2's address, now at the third port
+    fabric.forward("node3", frame("node2", None))  # node2's address now appears on node3's port.
 
     assert targets(fabric, "node1", "node2") == ["node3"]
 

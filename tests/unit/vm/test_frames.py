@@ -1,4 +1,4 @@
-"""Messages on the stream between the lab and a guest: bounded, and refused when broken."""
+"""Message framing between the lab and a guest: size limits and invalid frames."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""The tables that make a disk of a guest fail."""
+"""The device-mapper tables that inject faults into a guest's disk."""
 
 import pytest
 from hypothesis import given

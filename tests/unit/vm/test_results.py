@@ -1,4 +1,4 @@
-"""`make vm` goes on where it was interrupted. The tests here stand in for guests."""
+"""Resuming an interrupted `make vm`. Trivial tests stand in for the real VM tests."""
 
 import subprocess
 import sys
@@ -35,7 +35,7 @@ def test_it(name):
 
 @pytest.fixture
 def run(tmp_path):
-    """Runs the tier while these files exist; returns the tests that ran, and the exit code."""
+    """Return a function that runs pytest with flag files, giving the tests run and exit code."""
     (tmp_path / "conftest.py").write_text(CONFTEST)
     (tmp_path / "test_lab.py").write_text(TESTS)
     (tmp_path / "mdcluster").mkdir()

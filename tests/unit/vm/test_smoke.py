@@ -1,4 +1,4 @@
-"""What `make vm-smoke` selects from the real vm tier. No guest is started."""
+"""The selection of VM tests by `make vm-smoke`. No guest is started."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The switch's process, with sockets in the place of guests."""
+"""The process of the lab's virtual switch, with sockets standing in for guests."""
 
 import socket
 import time
@@ -53,7 +53,7 @@ def network(tmp_path: Path) -> Iterator[Network]:
 
 @pytest.fixture
 def cards(network: Network, tmp_path: Path) -> Iterator[dict[str, Card]]:
-    """Three of them, whose addresses the switch knows."""
+    """Connect three cards, and broadcast from each so that the switch learns their addresses."""
     cards = {name: Card(network, tmp_path, name) for name in ("node1", "node2", "node3")}
     for card in cards.values():
         card.send(None)
