@@ -1,4 +1,4 @@
-"""Arrays, lives and devices for the tests of the core."""
+"""Sample arrays, incarnations and devices for the tests of the core."""
 
 from mdcluster.core.model import (
     ArrayChange,
@@ -15,7 +15,7 @@ from mdcluster.core.model import (
 from mdcluster.core.rules.arrays import Refused, apply_change
 
 MIB = 2048
-"""Sectors."""
+"""The number of sectors in 1 MiB."""
 
 ARRAY = ArrayId("a0")
 A, B, C, D, E = (DeviceId(f"dev-{x}") for x in "abcde")
@@ -47,7 +47,7 @@ def create_change(
 def change(
     state: ArrayState | None, *changes: ArrayChange, runners: tuple[Life, ...] = (), level=5
 ) -> ArrayState:
-    """The state after these changes, none of which may be refused."""
+    """Apply `changes` to `state` and return the result. Fail the test if a change is refused."""
     for one in changes:
         result = apply_change(state, one, others=(), runners=runners, now_s=2, level=level)
         assert not isinstance(result, Refused), result.why
@@ -57,7 +57,7 @@ def change(
 
 
 def refusal(state: ArrayState | None, one: ArrayChange, *, force: bool = False, level=5) -> str:
-    """The words with which the change is refused, which it must be."""
+    """Assert that the change is refused, and return the text of the refusal."""
     result = apply_change(state, one, others=(), force=force, level=level)
     assert isinstance(result, Refused), result
     return result.why
@@ -66,7 +66,7 @@ def refusal(state: ArrayState | None, one: ArrayChange, *, force: bool = False, 
 def mirror(
     *lives: Life, level: int = 1, raid_disks: int = 2, clean: bool = True, spares: int = 0
 ) -> ArrayState:
-    """A running array of members A, B, ... and then spares."""
+    """Return a running array with the devices A, B, ..., of which the last `spares` are spares."""
     devices = [A, B, C, D, E][: raid_disks + spares]
     members = [new(d, i if i < raid_disks else -1) for i, d in enumerate(devices)]
     made = create_change(*members, level=level, raid_disks=raid_disks, assume_clean=clean)

@@ -1,4 +1,4 @@
-"""Coming from plain md and going back to it: states, refusals, and what stays forgotten."""
+"""Rules for adopting a plain md array and releasing it, and the tombstones of released arrays."""
 
 from dataclasses import replace
 
@@ -37,7 +37,7 @@ CLUSTER = ClusterState(str(kit.CLUSTER), "lab", ())
 
 
 def plain(**changes: object) -> AdoptArray:
-    """As a clean raid1 of two would be described."""
+    """Return a request to adopt a clean two-disk raid1, with `changes` applied to its state."""
     state = replace(after(None, creation("/dev/a", "/dev/b", clean=True)), **changes)  # type: ignore[arg-type]
     return AdoptArray(ARRAY, state, ("/dev/a", "/dev/b"), 20)
 

@@ -1,4 +1,4 @@
-"""The array state machine: what each change does, and what it must refuse to do."""
+"""The array state machine: the result of each change, and the changes that it must refuse."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -81,7 +81,7 @@ def re_add(device: DeviceId) -> ReAddMember:
 
 
 def bare(slots: Iterable[Slot | None]) -> tuple[Slot, ...]:
-    """Without the numbers of stays, which most tests have nothing to say of."""
+    """Return the slots with their join epoch (`stay`) zeroed, since most tests ignore it."""
     return tuple(replace(slot, stay=0) for slot in slots if slot is not None)
 
 
@@ -91,7 +91,7 @@ def state_of(state: ArrayState, device: DeviceId) -> MemberState:
     return member.state
 
 
-# --- create ----------------------------------------------------------------------------------
+# --- creating an array -------------------------------------------------------------------------
 
 
 def test_create_gives_roles_numbers_and_a_slot_to_each_runner() -> None:
@@ -206,7 +206,7 @@ def test_changes_of_no_array_are_refused() -> None:
     assert "no array with UUID a0" in refusal(None, StopArray(ARRAY))
 
 
-# --- members fail, go and come -----------------------------------------------------------------
+# --- failing, removing, adding and re-adding members -------------------------------------------
 
 
 def test_failing_a_member_degrades_and_is_idempotent() -> None:
@@ -343,7 +343,7 @@ def test_a_removed_member_may_be_re_added_while_its_role_is_vacant() -> None:
 
 
 def test_what_fails_while_it_recovers_may_have_what_no_bit_tells() -> None:
-    """At level 4, as in the next tests; test_re_add.py has the rules of level 5."""
+    """Feature level 4 refuses this re-add. `test_re_add.py` covers the rules of level 5."""
     back = change(mirror(), fail(A), re_add(A), fail(A), level=4)
     assert "do not cover all" in refusal(back, re_add(A))
     assert change(back, RemoveMember(ARRAY, A)).removed == ()
@@ -369,7 +369,7 @@ def test_a_removed_member_is_forgotten_with_its_bits() -> None:
 
 
 def test_who_comes_back_as_a_new_member_was_none_before() -> None:
-    """Under the same UUID, as any client of the socket may ask."""
+    """A client of the control socket may add a removed member again under its old UUID."""
     removed = change(
         mirror(raid_disks=3), fail(A), fail(B), RemoveMember(ARRAY, A), RemoveMember(ARRAY, B)
     )
@@ -393,7 +393,7 @@ def test_no_re_add_by_bitmap_after_bits_may_have_been_cleared() -> None:
 
 
 def test_no_re_add_by_bitmap_once_a_spare_was_written_in_its_place() -> None:
-    """While it recovers, no write misses a role: md clears the bits of what A does not have."""
+    """No role is vacant while the spare recovers, so md clears the bits of writes that A missed."""
     state = change(mirror(spares=1), fail(A))
     assert state_of(state, C) is MemberState.RECOVERING
     assert "do not cover all" in refusal(change(state, fail(C)), re_add(A))
@@ -418,12 +418,14 @@ def test_raid10_re_adds_only_into_the_role_the_member_had() -> None:
     assert "do not cover all" in refusal(two, re_add(D))
 
 
-# --- who runs it -------------------------------------------------------------------------------
+# --- running nodes and their bitmap slots ------------------------------------------------------
 
 
 def without_a_member_after_a_power_cut(slots: int = 64) -> ArrayState:
-    """N1 and N2 died at once, B was missing when they came back as N3 and N4; the others are equal
-    again."""
+    """Return the state after N1 and N2 have crashed and rebooted as N3 and N4.
+
+    Member B is missing, and the bitmap resync has finished.
+    """
     state = replace(mirror(N1, N2), slot_count=slots)
     state = change(state, EndLife(ARRAY, N1), EndLife(ARRAY, N2), fail(B))
     state = change(state, JoinRunner(ARRAY, N3), JoinRunner(ARRAY, N4))
@@ -474,7 +476,7 @@ def test_slots_are_bounded() -> None:
 
 @pytest.mark.parametrize("order", [1, -1])
 def test_what_fails_as_a_node_dies_is_not_re_added_by_bitmap(order: int) -> None:
-    """The dead node's last write may be on the member that failed, and on no other."""
+    """The dead node's last write may have reached only the member that failed."""
     both: list[ArrayChange] = [FailMember(ARRAY, B, "gone", N1.node), EndLife(ARRAY, N2)]
     state = change(mirror(N1, N2), *both[::order], level=4)
     assert "do not cover all" in refusal(state, ReAddMember(ARRAY, B, "/dev/b"))
@@ -485,7 +487,7 @@ def lives(boot: str) -> tuple[Life, ...]:
 
 
 def test_an_array_all_of_whose_slots_are_dirty_is_resynced_whole() -> None:
-    """An adopted array may have eight slots: one power cut of eight nodes takes them all."""
+    """An adopted array may have only eight slots, so a power cut of eight nodes dirties all."""
     state = replace(mirror(), slot_count=8, slots=(), running=())
     for life in lives("first"):
         state = change(state, JoinRunner(ARRAY, life))
@@ -512,7 +514,7 @@ def test_a_member_that_recovered_by_bits_now_lost_recovers_whole() -> None:
 
 
 def test_an_array_that_waits_for_its_members_can_be_started_read_only() -> None:
-    """As after a power cut: it is meant to run, and nobody does."""
+    """After a power cut, an array is marked active although no node runs it."""
     state = change(mirror(N1), LeaveRunner(ARRAY, N1))
     assert state.active and not state.running
     started = change(state, StartArray(ARRAY, readonly=True), runners=(N1,))
@@ -550,7 +552,7 @@ def test_a_life_that_leaves_in_order_leaves_nothing() -> None:
 
 @pytest.mark.parametrize("leaves", [LeaveRunner, EndLife])
 def test_the_word_of_one_stay_does_not_end_the_next(leaves: type[LeaveRunner | EndLife]) -> None:
-    """A life that goes on may run it again before its word is heard that it had left."""
+    """An incarnation may rejoin the array before the report of its departure is committed."""
     state = mirror(N1, N2)
     first = state.slot_of(N2)
     assert first is not None and first.stay > 0
@@ -585,7 +587,7 @@ def test_bits_a_failed_member_depends_on_are_kept_over_an_orderly_stop() -> None
         (0, N1.node, True),
         (1, N2.node, True),
     ]
-    # The same lives run it again, with fresh slots; what was kept is not theirs any more.
+    # The same incarnations restart the array with new slots. The old slots stay dirty.
     state = change(state, StartArray(ARRAY), runners=(N1, N2))
     assert bare((state.slot_of(N1), state.slot_of(N2))) == (Slot(2, N1), Slot(3, N2))
     assert needs_sync(state) is SyncKind.BITMAP
@@ -602,7 +604,7 @@ def test_start_is_idempotent_and_adds_runners() -> None:
     assert again is state
 
 
-# --- passes ------------------------------------------------------------------------------------
+# --- sync operations ---------------------------------------------------------------------------
 
 
 def test_a_resync_begins_moves_and_ends() -> None:
@@ -634,7 +636,7 @@ def test_what_a_check_finds_is_kept(kind: SyncKind) -> None:
     assert state.sync is None and state.mismatched_sectors == 8
     assert syncing(state, kind).mismatched_sectors == 0
     state = change(state, EndLife(ARRAY, N3))
-    assert syncing(state, SyncKind.BITMAP).mismatched_sectors == 8  # of the latest check
+    assert syncing(state, SyncKind.BITMAP).mismatched_sectors == 8  # the last check's count
 
 
 def test_a_check_needs_two_copies_and_nothing_due() -> None:
@@ -650,7 +652,7 @@ def test_a_check_needs_two_copies_and_nothing_due() -> None:
     alone = change(mirror(N1), LeaveRunner(ARRAY, N1))
     assert "no node runs" in refusal(alone, check)
     half = change(mirror(level=10, raid_disks=4), fail(A))
-    assert change(half, check).sync is not None  # the other two still have copies
+    assert change(half, check).sync is not None  # C and D still mirror each other
 
 
 @pytest.mark.parametrize(
@@ -731,7 +733,7 @@ def test_a_resync_ends_when_one_copy_is_left() -> None:
 def test_who_recovered_from_a_copy_that_is_gone_recovers_from_one_that_is_left(
     raid_disks: int,
 ) -> None:
-    """Behind 8 MiB they were never made equal."""
+    """The resync reached only 8 MiB, so beyond that the old and the new source may differ."""
     state = syncing(mirror(raid_disks=raid_disks, spares=1, clean=False), SyncKind.RESYNC)
     state = change(state, Checkpoint(ARRAY, 1, 8 * MIB), fail(C))
     state = change(syncing(state, SyncKind.RECOVER), Checkpoint(ARRAY, 2, 32 * MIB), fail(A))
@@ -740,7 +742,7 @@ def test_who_recovered_from_a_copy_that_is_gone_recovers_from_one_that_is_left(
 
 
 def test_a_bitmap_pass_goes_on_when_it_is_left_with_one_copy_and_who_recovers() -> None:
-    """The bits may stand in the writer's slot alone, and another writer would not look there."""
+    """The merged bits may be only in the writer's slot, which a later writer would not read."""
     state = change(mirror(raid_disks=3, spares=1, clean=False), fail(C), EndLife(ARRAY, N2))
     before = syncing(state, SyncKind.BITMAP)
     state = change(before, fail(B))
@@ -755,7 +757,7 @@ def test_a_bitmap_pass_ends_with_the_named_slots_only() -> None:
 
 
 def test_a_life_that_ends_during_a_bitmap_pass_waits_for_the_next_one() -> None:
-    """The pass goes on and ends with the slots it has merged; the new one stays dirty."""
+    """The running sync cleans only the slots that it merged. The newly dirty slot stays dirty."""
     before = syncing(change(mirror(N1, N2, N3), EndLife(ARRAY, N2)), SyncKind.BITMAP)
     state = change(before, EndLife(ARRAY, N3))
     assert state.sync == before.sync
@@ -780,7 +782,7 @@ def test_a_resync_ends_with_the_slots_it_has_merged() -> None:
 def test_merged_bits_are_kept_when_their_writer_stops_in_order_during_the_pass(
     leaves: ArrayChange,
 ) -> None:
-    """N2's slot may be zeroed by now: what was not copied yet stands in N1's slot alone."""
+    """N2's slot may already be zeroed, so only N1's slot records the chunks still to be copied."""
     state = syncing(change(mirror(N1, N2, N3), EndLife(ARRAY, N2)), SyncKind.BITMAP)
     state = change(state, leaves)
     kept = next(slot for slot in state.slots if slot.index == 0)
@@ -792,8 +794,7 @@ def test_merged_bits_are_kept_when_their_writer_stops_in_order_during_the_pass(
 
 
 def test_bits_of_dead_lives_then_recoveries_then_a_resync() -> None:
-    """md recovers first, whatever it is asked for; but what was being written must be equal before
-    reads may go to another member."""
+    """md recovers before it resyncs, but torn writes are resynced before reads can move."""
     state = change(mirror(raid_disks=3, spares=1, clean=False), fail(A), EndLife(ARRAY, N2))
     assert needs_sync(state) is SyncKind.BITMAP
     assert "dev-d is still recovering; run mdcadm --wait" in refusal(
@@ -828,7 +829,7 @@ def test_a_resync_gives_way_to_a_recovery_and_comes_back_where_it_was() -> None:
 
 
 def test_nothing_recovers_while_bits_of_dead_lives_are_resynced() -> None:
-    """They may stand in the writer's slot alone, which md clears where it recovers a member."""
+    """The merged bits may be only in the writer's slot, which md clears during a recovery."""
     state = syncing(change(mirror(raid_disks=3), EndLife(ARRAY, N2)), SyncKind.BITMAP)
     state = change(state, fail(A), AddMember(ARRAY, new(D)))
     assert state.sync is not None and state.members[-1].state is MemberState.SPARE
@@ -839,9 +840,9 @@ def test_nothing_recovers_while_bits_of_dead_lives_are_resynced() -> None:
 
 @pytest.mark.parametrize("still", [SetPaused(ARRAY, True, 1), SetReadonly(ARRAY, True)])
 def test_bits_of_dead_lives_are_resynced_before_an_array_is_still(still: ArrayChange) -> None:
-    """Its pass would be over: who knows then that they stand in the slot of a life that goes on?"""
+    """Ending the sync would lose the record that a live node's slot holds a dead node's bits."""
     state = change(mirror(), EndLife(ARRAY, N2))
-    assert change(state, still).still  # nobody has touched the slot yet
+    assert change(state, still).still  # allowed, because no sync has merged the slot yet
     state = syncing(state, SyncKind.BITMAP)
     assert "try again when it is done" in refusal(state, still)
     assert change(state, EndSync(ARRAY, 1, (N2,)), still).still
@@ -891,7 +892,7 @@ def test_raid10_hold_covers_every_chunk_with_a_copy_in_the_window(
         assert held[1] - held[0] <= ((hi - lo) // chunk + 2) * disks * chunk
 
 
-# --- validate ----------------------------------------------------------------------------------
+# --- validation of states ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -936,7 +937,7 @@ def test_inconsistent_states_are_found(broken: dict[str, Any]) -> None:
     assert validate(replace(mirror(), **broken)) != []
 
 
-# --- anything may be proposed at any time --------------------------------------------------------
+# --- random sequences of changes ---------------------------------------------------------------
 
 _DEVICES = st.sampled_from([A, B, C, D, E])
 _LIVES = st.sampled_from([N1, N2, N3, N4])

@@ -1,4 +1,4 @@
-"""The repair after a crash, and the recorded block size, as changes of an array's state."""
+"""State changes for the repair that follows a host crash, and for the recorded block size."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""What ends a candidacy; the rest of elections is in tests/scenarios and tests/sim."""
+"""A candidate that becomes ineligible. `tests/scenarios` and `tests/sim` test other elections."""
 
 from collections.abc import Callable
 
@@ -29,7 +29,7 @@ CLUSTER = Entry(CLUSTER_KEY, Stamp(5, 2), ClusterState(uuid_of(90), "test", VOTE
 
 
 class Candidate:
-    """Node a of three in term 5, which hears no writer."""
+    """Node a of a three-node cluster, as a pre-candidate in term 5."""
 
     def __init__(self) -> None:
         self.now_ms = 1000
@@ -67,7 +67,7 @@ def hangs() -> Event:
 def test_a_candidate_that_must_not_be_writer_any_more_does_not_win(
     broken: Callable[[], Event],
 ) -> None:
-    """Its own vote is stored later than that of another one comes."""
+    """The candidate breaks after a peer's vote has arrived, but before its own vote is stored."""
     for late in (False, True):
         candidate = Candidate()
         effects = candidate.step(Received(B, PreVoteReply(5, True, "")))

@@ -1,4 +1,4 @@
-"""The follower's side of a pass, and where a new writer goes on."""
+"""Suspended ranges on a follower, and the position at which a new writer resumes a sync."""
 
 from dataclasses import replace
 
@@ -24,7 +24,7 @@ from tests.unit.core.samples import ARRAY, MIB, N1, N2, N3, change, mirror, sync
 
 
 class Follower:
-    """N2, a follower of N1."""
+    """The suspended ranges of node N2, which follows the writer N1."""
 
     def __init__(self) -> None:
         self.env = Env(N2, "two", Timing(), seed=2)
@@ -32,7 +32,7 @@ class Follower:
         self.acks: list[HoldAck] = []
 
     def take(self) -> list[tuple[int, int]]:
-        """The ranges asked of the driver."""
+        """Return the ranges that the driver was told to suspend, and collect replies in `acks`."""
         asked = []
         for effect in self.env.take_effects():
             if isinstance(effect, HoldRange):
@@ -79,7 +79,7 @@ def test_a_hold_over_a_failed_write_is_not_confirmed_until_sampled_clean(
     one.told(hold(1, 0, 8))
     one.held(0, 8, clean=clean, problem=problem)
     assert [ack.problem for ack in one.acks] == [answer]
-    assert one.told(hold(1, 0, 8)) == [(0, 8)]  # asked again: sampled again
+    assert one.told(hold(1, 0, 8)) == [(0, 8)]  # the resent request causes a new sample
     one.held(0, 8)
     assert [ack.problem for ack in one.acks] == [answer, ""]
 
@@ -87,7 +87,7 @@ def test_a_hold_over_a_failed_write_is_not_confirmed_until_sampled_clean(
 def test_the_same_again_is_confirmed_again_without_another_sample() -> None:
     one = Follower()
     one.told(hold(1, 0, 8))
-    assert one.told(hold(1, 0, 8)) == []  # the answer is on its way
+    assert one.told(hold(1, 0, 8)) == []  # the driver is still working on the first request
     one.held(0, 8)
     assert one.told(hold(1, 0, 8)) == []
     assert [ack.problem for ack in one.acks] == ["", ""]
@@ -115,7 +115,7 @@ def test_late_foreign_and_broken_announcements_change_nothing(late: Hold) -> Non
 
 
 def test_only_the_outcome_of_the_last_request_counts() -> None:
-    """A hold, a release, the same hold: the first outcome says nothing of the last."""
+    """A range is suspended, lifted and suspended again. The first result must not confirm it."""
     one = Follower()
     one.told(hold(1, 0, 8))
     one.told(hold(2, 0, 0))
@@ -148,7 +148,7 @@ def test_the_released_end_of_the_pass_drops_the_hold_for_good() -> None:
     ended = change(running(), EndSync(ARRAY, 1))
     one.holds.on_state(ended)
     assert one.take() == [(0, 0)]
-    assert one.told(hold(2, 8, 16)) == []  # late, of a pass that is over
+    assert one.told(hold(2, 8, 16)) == []  # a late request from the finished sync
     assert one.holds.reports() == ()
     again = announcement(2, 1)
     assert one.told(replace(hold(1, 0, 8), serial=again)) == [(0, 8)]

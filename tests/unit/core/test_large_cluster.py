@@ -1,4 +1,4 @@
-"""More than 64 arrays: votes in parts, the work of an idle writer, and the limits of growth."""
+"""Clusters with more than 64 arrays: split votes, an idle writer's load, and capacity limits."""
 
 from dataclasses import replace
 
@@ -129,7 +129,7 @@ def test_array_65_needs_level_4():
 
 def test_a_witness_and_array_65_exclude_each_other():
     world = elected(64)
-    world.node.commits.own(SetWitness(WITNESS))  # not committed yet
+    world.node.commits.own(SetWitness(WITNESS))  # proposed, but not yet committed
     assert "with a witness can have at most 64 arrays" in world.refusal(CREATE)
     world = elected(65)
     assert "at most 64 arrays" in world.refusal(SetWitness(WITNESS))

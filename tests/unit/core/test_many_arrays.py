@@ -1,4 +1,4 @@
-"""A writer of many arrays: peers that answer at once."""
+"""The periodic refresh on a writer with many arrays."""
 
 from collections import Counter, deque
 
@@ -55,7 +55,7 @@ def array(uuid: ArrayId) -> Entry:
 
 
 class World:
-    """Node a is real, the others say yes to everything."""
+    """A real core for node a, with two fake peers that grant every request immediately."""
 
     def __init__(self, arrays=ARRAYS, **cluster) -> None:
         self.arrays = arrays
@@ -67,7 +67,7 @@ class World:
         )
         self.now_ms = self.timer_ms = 0
         self.events: deque[Event] = deque()
-        self.committed: list[tuple[int, str]] = []  # when an entry was sent to the others
+        self.committed: list[tuple[int, str]] = []  # time in ms and key of each `Replicate` sent
         lines = tuple(Line(life.node, False, 100) for life in LIVES)
         self.node = Node(
             *(LIVES[0], "a", Timing(), lines, "lines", 1),
@@ -128,7 +128,7 @@ class World:
 
 
 def test_arrays_get_their_new_stamps_one_after_the_other() -> None:
-    """The answers of all nodes for all arrays at a time would cost the writer its lease."""
+    """Handling the replies for all arrays at the same time would cost the writer its lease."""
     world = World()
     world.run(PATROL_MS // 20)
     assert world.node.election.ready

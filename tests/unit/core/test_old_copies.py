@@ -1,4 +1,4 @@
-"""What a forced start accepts, and for how long."""
+"""Outdated copies of a member that a forced start accepts until their superblock is rewritten."""
 
 from mdcluster.core.model import Stamp
 from mdcluster.core.rules.old_copies import accept_old_copies, least_stamp, settle_old_copies

@@ -1,4 +1,4 @@
-"""Every kind of change has its row in the tables that decide about it."""
+"""Completeness of the policy and handler tables: every kind of change needs a row in them."""
 
 from typing import get_args
 

@@ -1,4 +1,4 @@
-"""Returning members, deferred fences and sites, as changes of an array's state."""
+"""State changes for re-added members, deferred fences and sites."""
 
 from dataclasses import replace
 

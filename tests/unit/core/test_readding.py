@@ -1,4 +1,4 @@
-"""The schedule of automatic re-adds, and the rule that guards them."""
+"""The schedule of automatic re-adds, and the precedence of an administrator's commands."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -29,7 +29,7 @@ class Clocked:
         self.adder.delay_ms = delay_ms
 
     def wait_s(self, state):
-        """Until the next attempt; None if there is none."""
+        """Advance the clock to the next attempt and return the seconds waited, or None if never."""
         for waited_s in range(4000):
             if self.adder.next_attempt(state):
                 return waited_s

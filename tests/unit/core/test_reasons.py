@@ -1,4 +1,4 @@
-"""Reason codes, and the words that the first release uses in their place."""
+"""Reason codes of refusals, and the texts that the first release parses instead of codes."""
 
 import copy
 import json

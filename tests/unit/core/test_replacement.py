@@ -1,4 +1,4 @@
-"""--replace: a spare takes the role of a member that stays in use meanwhile."""
+"""Rules of `--replace`, which copies a member to a spare while the member stays in use."""
 
 from dataclasses import replace
 
@@ -30,7 +30,7 @@ def member(state: ArrayState, device: DeviceId) -> Member:
 
 
 def replacing(level: int = 1, raid_disks: int = 2) -> ArrayState:
-    """The first spare is on its way to replace B; half of it is there."""
+    """Return an array whose spare is replacing member B and is half recovered."""
     state = mirror(level=level, raid_disks=raid_disks, spares=1)
     state = syncing(change(state, ReplaceMember(ARRAY, B)), SyncKind.RECOVER)
     return change(state, Checkpoint(ARRAY, 1, 32 * MIB))

@@ -1,4 +1,4 @@
-"""--grow: more or fewer members, more of each; what is moved by nobody is refused."""
+"""Rules of `--grow`: changing the number of raid devices or the size, without moving data."""
 
 from dataclasses import replace
 
@@ -57,11 +57,11 @@ def gone(device: DeviceId) -> tuple[FailMember, RemoveMember]:
 
 
 def roomy(level: int = 1, raid_disks: int = 2, size_mib: int = 64) -> ArrayState:
-    """Members have room for 64 MiB, the array uses less."""
+    """Return an array that uses `size_mib` of each of its 64 MiB members."""
     return replace(mirror(level=level, raid_disks=raid_disks), size_sectors=size_mib * MIB)
 
 
-# --- raid devices ------------------------------------------------------------------------------
+# --- changing the number of raid devices -------------------------------------------------------
 
 
 def test_spares_take_the_new_roles() -> None:
@@ -113,7 +113,7 @@ def test_what_stands_against_a_number_of_devices(
     assert said.startswith(f"md0: cannot change to {wanted} raid devices: ") and words in said
 
 
-# --- size ----------------------------------------------------------------------------------------
+# --- changing the size -------------------------------------------------------------------------
 
 
 def test_a_size_is_resynced_from_its_old_end_and_shown_last() -> None:
@@ -171,7 +171,7 @@ def test_an_array_that_nobody_runs_has_one_size() -> None:
 
 
 def test_bitmap_slots_stay_where_they_are() -> None:
-    """However small the array is, it can be as large again as their pages reach."""
+    """A shrunk array keeps its bitmap pages, so it can grow back to the size that they cover."""
     large = replace(mirror(), bitmap_chunk_sectors=8, slot_pages=2, size_sectors=300 * 1024)
     members = tuple(replace(m, data_size_sectors=1 << 40) for m in large.members)
     state = change(replace(large, members=members), SetSize(ARRAY, 8), SettleSize(ARRAY))
@@ -183,7 +183,7 @@ def test_one_copy_needs_no_resync() -> None:
     assert state.resync_sectors is None
     assert (state.used_sectors, state.shown_sectors) == (48 * MIB, 16 * MIB)
     member = state.member(B)
-    assert member is not None and not member.by_bitmap  # no bit tells that it lacks what is new
+    assert member is not None and not member.by_bitmap  # no bit records that B lacks the new space
 
 
 def test_half_a_pair_of_chunks_is_resynced_with_what_is_new() -> None:

@@ -1,4 +1,4 @@
-"""Prepare messages that arrive out of order, as they can over two links."""
+"""`Prepare` messages that arrive out of order, which can happen with two links."""
 
 from unittest.mock import MagicMock
 
@@ -24,7 +24,7 @@ def open_members(op):
 @pytest.mark.parametrize(
     ("messages", "carried_out"),
     [
-        ((stop(2), open_members(1)), [2]),  # the runtime would take the stop to be over
+        ((stop(2), open_members(1)), [2]),  # the late round would cancel the prepared stop
         ((open_members(2), stop(1)), [2]),
         ((stop(1), open_members(2)), [1, 2]),
         ((stop(1), stop(1)), [1, 1]),

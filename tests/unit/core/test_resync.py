@@ -1,4 +1,4 @@
-"""The writer's pass over one array, step by step: what it does and what it must not do."""
+"""The writer's state machine for a sync operation, driven step by step."""
 
 from dataclasses import replace
 
@@ -56,7 +56,7 @@ END = 64 * MIB
 
 
 class Bench:
-    """A pass of N1 with its effects at hand: a driver and followers that do as told."""
+    """A sync on the writer N1. The test plays the driver and the other nodes."""
 
     def __init__(
         self,
@@ -91,7 +91,7 @@ class Bench:
         return wait.text if wait is not None else ""
 
     def take(self) -> list[Effect]:
-        """The effects for the driver; the last Hold to each node is kept in `sent`."""
+        """Return the driver's effects, and record the latest `Hold` for each node in `sent`."""
         kept: list[Effect] = []
         for effect in self.env.take_effects():
             if isinstance(effect, SendEffect) and isinstance(effect.message, Hold):
@@ -104,7 +104,7 @@ class Bench:
         return kept
 
     def held(self, life: Life) -> tuple[int, int]:
-        """The range, in array sectors, that this node was last told to hold."""
+        """Return the range, in array sectors, that `life` was last told to suspend."""
         message = self.sent[life.node]
         return message.lo_sectors, message.hi_sectors
 
@@ -112,7 +112,7 @@ class Bench:
         return self.now.idle
 
     def ack(self, *lives: Life, problem: str = "", idle=False) -> list[Effect]:
-        """Each confirms the last Hold it was sent."""
+        """Make each of `lives` acknowledge the latest `Hold` that was sent to it."""
         for life in lives:
             m = self.sent[life.node]
             self.now.on_hold_ack(
@@ -147,7 +147,7 @@ class Bench:
         return self.take()
 
     def later(self, ms: int) -> list[Effect]:
-        """Let time pass, with all timers that become due."""
+        """Advance the clock by `ms`, and fire all timers that become due."""
         until_ms = self.env.now_ms + ms
         while (at_ms := self.env.timers.next_ms) is not None and at_ms <= until_ms:
             self.env.now_ms = max(self.env.now_ms, at_ms)
@@ -161,14 +161,14 @@ class Bench:
         return self.take()
 
     def zeroed(self, effects: list[Effect]) -> list[Effect]:
-        """All slots are zeroed, as they are asked for; what follows."""
+        """Complete each `ZeroSlot` in turn, and return the effects that follow the last."""
         while effects and isinstance(effects[0], ZeroSlot):
             self.now.on_slot_zeroed(SlotZeroed(ARRAY, effects[0].life, ""))
             effects = self.take()
         return effects
 
     def running(self) -> list[Effect]:
-        """Begun, the bits set where they must be and slots zeroed."""
+        """Begin the sync, complete its bitmap steps, and return the effects that follow."""
         effects = self.begin()
         while any(isinstance(effect, SetBits | MergeBits) for effect in effects):
             effects = self.bits()
@@ -201,7 +201,7 @@ def dead() -> ArrayState:
     return syncing(change(mirror(N1, N2, N3, N4), EndLife(ARRAY, N4)), SyncKind.BITMAP)
 
 
-# --- bits come first ---------------------------------------------------------------------------
+# --- bitmap steps before the copy --------------------------------------------------------------
 
 
 def test_a_resync_sets_its_bits_before_it_starts() -> None:
@@ -211,7 +211,7 @@ def test_a_resync_sets_its_bits_before_it_starts() -> None:
 
 
 def test_a_pass_begins_where_md_may_copy_first() -> None:
-    """md takes no position here: bits may be left below it, and a chunk is copied whole."""
+    """md ignores the start position: it copies every dirty chunk whole, even below the start."""
     bench = Bench(resync(), (N2,), start=8 * MIB + 128)
     assert bench.begin() == [SetBits(ARRAY, 1, 8 * MIB + 128, END)]
     assert bench.bits(8 * MIB + 128) == [StartSync(ARRAY, 1, SyncKind.RESYNC, 8 * MIB)]
@@ -221,11 +221,11 @@ def test_a_pass_begins_where_md_may_copy_first() -> None:
     assert bench.bits(5 * MIB) == [StartSync(ARRAY, 1, SyncKind.RESYNC, 5 * MIB)]
     bench.ack(N2)
     bench.reached(13 * MIB, next_dirty=13 * MIB)
-    assert bench.held(N2)[0] == 13 * MIB  # nothing is left out above the start
+    assert bench.held(N2)[0] == 13 * MIB  # the windows leave no gap above the start position
 
 
 def test_while_a_role_is_vacant_the_first_window_begins_at_0_and_none_leaves_a_gap() -> None:
-    """md then notes each own write as to be copied, wherever it is, at any time."""
+    """While a role is vacant, md marks each local write for copying, anywhere in the array."""
     state = change(mirror(N1, N2, N4, raid_disks=3), EndLife(ARRAY, N4), FailMember(ARRAY, A, ""))
     bench = Bench(syncing(state, SyncKind.BITMAP), (N2,))
     bench.begin()
@@ -280,14 +280,14 @@ def test_a_takeover_of_a_bitmap_pass_merges_all_other_slots() -> None:
 def test_a_slot_that_became_dirty_during_the_pass_is_copied_from_the_start_by_the_next_writer() -> (
     None
 ):
-    """N4's bits were copied below 40 MiB by the writer before; N3's have yet to be."""
+    """The previous writer copied N4's dirty chunks below 40 MiB, but none of N3's."""
     state = change(dead(), Checkpoint(ARRAY, 1, 32 * MIB), EndLife(ARRAY, N3))
     bench = Bench(state, (N2,), start=40 * MIB, merge_all=True)
     assert bench.begin() == [MergeBits(ARRAY, 1, (1, 2, 3))]
-    assert bench.bits(problem="EIO") == []  # nothing is zeroed before its bits are durable
+    assert bench.bits(problem="EIO") == []  # no slot is zeroed before the merge is durable
     assert bench.later(TIMING.retry_min_ms) == [MergeBits(ARRAY, 1, (1, 2, 3))]
     assert bench.bits(next_dirty=MIB) == [ZeroSlot(ARRAY, N3, 2)]
-    assert bench.held(N2) == (0, 0)  # and nothing held, still less copied, before it is
+    assert bench.held(N2) == (0, 0)  # no range is suspended before the slot is zeroed
     zero = [ZeroSlot(ARRAY, N3, 2)]
     assert bench.zeroed([*zero]) == [StartSync(ARRAY, 1, SyncKind.BITMAP, MIB)]
     assert bench.held(N2)[0] == MIB
@@ -301,15 +301,14 @@ def dirty_resync() -> ArrayState:
 
 
 def test_a_resync_takes_the_bits_of_dead_lives_along() -> None:
-    """From the start on, where there may be some; clean ranges below its position are skipped."""
+    """Below its checkpoint, the resync copies the dirty chunks and skips the clean ranges."""
     bench = Bench(dirty_resync(), (N2,), start=32 * MIB, merge_all=True)
     assert bench.begin() == [SetBits(ARRAY, 1, 32 * MIB, END)]
     assert bench.bits(next_dirty=5 * MIB) == [MergeBits(ARRAY, 1, (1, 2, 3))]
     assert bench.bits(next_dirty=5 * MIB) == [StartSync(ARRAY, 1, SyncKind.RESYNC, 5 * MIB)]
     bench.ack(N2)
-    zero: list[Effect] = [
-        ZeroSlot(ARRAY, N4, 3)
-    ]  # what lies above is still to be resynced, on record
+    # Once the resync reaches its checkpoint, the committed position covers all remaining chunks.
+    zero: list[Effect] = [ZeroSlot(ARRAY, N4, 3)]
     assert bench.reached(13 * MIB, next_dirty=32 * MIB) == zero
     assert bench.zeroed(zero) == []
     assert bench.held(N2)[0] == 32 * MIB
@@ -340,11 +339,11 @@ def test_a_re_added_member_gets_the_bits_of_all_slots() -> None:
     bench = Bench(readded())
     assert bench.begin() == [MergeBits(ARRAY, 1, (0, 1, 2))]
     assert bench.bits(next_dirty=MIB) == [StartSync(ARRAY, 1, SyncKind.RECOVER, 0)]
-    assert bench.held(N2)[0] == 0  # md copies own writes, too, wherever they are
+    assert bench.held(N2)[0] == 0  # md also copies the writer's new writes, anywhere in the array
     hi = bench.held(N2)[1]
     bench.ack(N2, N3)
     bench.reached(hi, next_dirty=END)
-    assert bench.held(N2)[0] == hi  # and no range is left out
+    assert bench.held(N2)[0] == hi  # the windows leave no gap, although the rest is clean
 
 
 def test_a_new_member_is_copied_from_its_start_without_bits() -> None:
@@ -355,7 +354,7 @@ def test_a_new_member_is_copied_from_its_start_without_bits() -> None:
     assert bench.now.progress() == (8 * MIB, END)
 
 
-# --- windows -----------------------------------------------------------------------------------
+# --- windows and their confirmation ------------------------------------------------------------
 
 
 def test_nothing_is_copied_before_every_other_node_has_confirmed() -> None:
@@ -396,10 +395,10 @@ def test_the_next_window_is_announced_while_one_is_copied() -> None:
     bench = Bench(resync(), (N2,))
     bench.running()
     bench.ack(N2)
-    assert bench.held(N2) == (0, 16 * MIB)  # the present window is covered still
-    assert bench.ack(N2) == []  # confirmed, but the copying is not done
+    assert bench.held(N2) == (0, 16 * MIB)  # the request still covers the current window
+    assert bench.ack(N2) == []  # the next window waits until the current window is copied
     assert limits_of(bench.reached(8 * MIB)) == [16 * MIB]
-    assert bench.held(N2)[0] == 8 * MIB  # what is complete is free again
+    assert bench.held(N2)[0] == 8 * MIB  # the completed window is no longer suspended
     assert bench.sent[N2.node].complete_sectors == 8 * MIB
 
 
@@ -409,7 +408,7 @@ def test_an_announced_window_is_not_copied_before_it_is_confirmed() -> None:
     bench.ack(N2, N3)
     bench.ack(N2)
     assert limits_of(bench.reached(8 * MIB)) == []
-    assert bench.held(N2) == (8 * MIB, 16 * MIB)  # freed of the complete part meanwhile
+    assert bench.held(N2) == (8 * MIB, 16 * MIB)  # the completed window is no longer suspended
     assert bench.ack(N2) == []
     assert bench.ack(N3) == [LimitSync(ARRAY, 1, 16 * MIB)]
 
@@ -421,7 +420,7 @@ def test_a_failed_and_held_write_stops_all_copying_until_it_is_gone() -> None:
     assert "node2 (failure pending)" in bench.waits_for()
     before = bench.sends
     assert bench.later(TIMING.retry_min_ms) == []
-    assert bench.sends == before + 1  # asked again
+    assert bench.sends == before + 1  # the request was resent
     assert bench.ack(N2, problem="failure pending") == []
     bench.later(2 * TIMING.retry_min_ms)
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 8 * MIB)]
@@ -430,18 +429,18 @@ def test_a_failed_and_held_write_stops_all_copying_until_it_is_gone() -> None:
 def test_nodes_that_move_holds_alone_are_told_one_after_the_other() -> None:
     bench = Bench(resync(), (N2, N3), alone=(N1, N2, N3))
     bench.running()
-    assert set(bench.sent) == {N1.node}  # its own hold is let go first
+    assert set(bench.sent) == {N1.node}  # the writer first lifts its own suspended range
     bench.ack(N1)
     assert N3.node not in bench.sent
-    bench.ack(N2, problem="failure pending")  # an answer, too: it has moved
+    bench.ack(N2, problem="failure pending")  # a negative reply also ends N2's turn
     assert bench.held(N3) == (0, 8 * MIB)
     assert limits_of(bench.ack(N3)) == []
     first = bench.sent[N3.node]
-    assert limits_of(bench.ack(N2)) == []  # a late answer to its first turn
+    assert limits_of(bench.ack(N2)) == []  # a late reply to N2's first turn does not count
     bench.later(bench.env.timing.retry_max_ms)
     assert limits_of(bench.ack(N2)) == [8 * MIB]
     assert bench.held(N2) == (0, 16 * MIB) and bench.sent[N3.node] is first
-    bench.now.on_gone(N2)  # fenced: nobody waits for its move any more
+    bench.now.on_gone(N2)  # N2 is fenced, which ends its turn
     bench.take()
     assert bench.held(N3) == (0, 16 * MIB)
 
@@ -466,7 +465,7 @@ def test_letting_go_takes_turns_and_outlives_the_pass() -> None:
 
 
 def test_nodes_that_move_holds_alone_have_the_deadline_each() -> None:
-    """Or as many as take longer together would never let a resync begin."""
+    """With one shared deadline, a resync could never begin on enough slow nodes."""
     bench = Bench(resync(), (N2, N3), alone=(N2, N3))
     bench.running()
     bench.later(TIMING.hold_deadline_ms - 1000)
@@ -498,7 +497,7 @@ def test_a_hold_not_confirmed_by_its_deadline_is_released_and_tried_later() -> N
     assert bench.sent[N2.node].serial > old.serial
     bench.later(TIMING.retry_min_ms)
     assert bench.held(N2) == (0, 8 * MIB)
-    assert bench.ack(N2) == []  # asked anew, of everybody
+    assert bench.ack(N2) == []  # all nodes must confirm the new request
     assert bench.ack(N3) == [LimitSync(ARRAY, 1, 8 * MIB)]
 
 
@@ -517,7 +516,7 @@ def test_a_clean_range_is_skipped_and_counts_as_complete() -> None:
     assert bench.reached(8 * MIB, next_dirty=40 * MIB) == []
     assert bench.held(N2)[0] == 40 * MIB
     assert bench.sent[N2.node].complete_sectors == 40 * MIB
-    assert limits_of(bench.ack(N2)) == [50 * MIB]  # it went fast: windows grow
+    assert limits_of(bench.ack(N2)) == [50 * MIB]  # the window grew, because the last was fast
 
 
 def test_a_clean_range_within_what_is_announced_stays_held_while_it_is_passed() -> None:
@@ -543,7 +542,7 @@ def test_a_window_that_was_not_wholly_copied_is_copied_again(
     bench.running()
     bench.ack(N2)
     assert bench.reached(8 * MIB, **step) == [StopSync(ARRAY, 1)]  # type: ignore[arg-type]
-    assert bench.held(N2) == (0, 16 * MIB)  # held until the copying has ended for certain
+    assert bench.held(N2) == (0, 16 * MIB)  # the range stays suspended until md has stopped
     assert bench.stopped() == []
     assert bench.held(N2) == (0, 0)
     assert words in bench.waits_for()
@@ -587,7 +586,7 @@ def test_events_of_another_pass_change_nothing() -> None:
     assert bench.take() == [] and bench.now.progress() == (0, END)
 
 
-# --- speed -------------------------------------------------------------------------------------
+# --- window size, speed and checkpoints --------------------------------------------------------
 
 
 def test_windows_shrink_when_writes_are_held_too_long_and_grow_again() -> None:
@@ -612,7 +611,7 @@ def test_a_speed_limit_releases_each_window_before_it_pauses() -> None:
     bench = Bench(resync(), (N2,), limits=SyncLimits(speed_max_kib=32768))
     bench.running()
     assert bench.ack(N2) == [LimitSync(ARRAY, 1, 8 * MIB)]
-    assert bench.held(N2) == (0, 8 * MIB)  # nothing ahead
+    assert bench.held(N2) == (0, 8 * MIB)  # no window is announced ahead
     bench.later(100)
     assert bench.reached(8 * MIB) == []
     assert bench.held(N2) == (0, 0)
@@ -638,7 +637,7 @@ def test_a_speed_limit_counts_the_wait_for_confirmations():
 def test_windows_grow_only_while_every_node_is_idle(follower_idle, own_writes, grows):
     bench = Bench(resync(), (N2,))
     bench.running()
-    for _ in range(2):  # the window, and the one ahead
+    for _ in range(2):  # confirm the first window and the next
         bench.ack(N2, idle=follower_idle)
     bench.later(100)
     bench.reached(8 * MIB, copied=8 * MIB, planned=8 * MIB, writes=own_writes)
@@ -646,7 +645,7 @@ def test_windows_grow_only_while_every_node_is_idle(follower_idle, own_writes, g
 
 
 def sliding(state=None):
-    """Idle nodes and windows of 8 MiB; the first is complete."""
+    """Return a bench with idle nodes that has copied one 8 MiB window, and the next effects."""
     bench = Bench(state or resync(), (N2,), limits=SyncLimits(window_max_sectors=8 * MIB))
     bench.running()
     for _ in range(2):
@@ -685,16 +684,13 @@ def test_a_check_has_no_lead():
 
 
 def test_a_speed_limit_counts_nothing_that_is_clean() -> None:
-    """Or a member that comes back after an hour would take as long as a new one."""
+    """Otherwise a re-added member would take as long to recover as a new member."""
     bench = Bench(readded(), (N2,), limits=SyncLimits(speed_max_kib=32768))
     bench.begin()
     bench.bits(next_dirty=48 * MIB)
-    assert bench.ack(N2) == [LimitSync(ARRAY, 1, 56 * MIB)]  # from 0 on: md notes own writes
+    assert bench.ack(N2) == [LimitSync(ARRAY, 1, 56 * MIB)]  # the window starts at 0, not at 48 MiB
     bench.reached(56 * MIB)
     assert "is pausing for 250 ms: speed limit" in bench.waits_for()
-
-
-# --- checkpoints -------------------------------------------------------------------------------
 
 
 def test_checkpoints_come_with_time_and_never_exceed_what_is_complete() -> None:
@@ -707,7 +703,7 @@ def test_checkpoints_come_with_time_and_never_exceed_what_is_complete() -> None:
     assert bench.proposed == [Checkpoint(ARRAY, 1, 16 * MIB)]
     bench.later(TIMING.checkpoint_ms)
     bench.reached(16 * MIB + 4 * MIB)
-    assert len(bench.proposed) == 1  # the first is still on its way
+    assert len(bench.proposed) == 1  # the first checkpoint is not yet committed
     bench.committed(Checkpoint(ARRAY, 1, 16 * MIB))
     bench.later(TIMING.checkpoint_ms)
     complete = bench.now.progress()[0]
@@ -718,7 +714,7 @@ def test_checkpoints_come_with_time_and_never_exceed_what_is_complete() -> None:
 @pytest.mark.parametrize("kind", [SyncKind.CHECK, SyncKind.REPAIR])
 def test_a_check_is_held_like_a_resync_and_counts(kind: SyncKind) -> None:
     bench = Bench(syncing(mirror(), kind))
-    assert bench.begin() == [StartSync(ARRAY, 1, kind, 0)]  # no bits: they say nothing of it
+    assert bench.begin() == [StartSync(ARRAY, 1, kind, 0)]  # checks and repairs ignore the bitmaps
     assert bench.held(N2) == bench.held(N3) == (0, 8 * MIB)
     assert bench.ack(N2) == []
     assert limits_of(bench.ack(N3)) == [8 * MIB]
@@ -727,7 +723,7 @@ def test_a_check_is_held_like_a_resync_and_counts(kind: SyncKind) -> None:
     bench.reached(8 * MIB, mismatched=24)
     assert bench.proposed == [Checkpoint(ARRAY, 1, 8 * MIB, 24)]
     bench.ack(N2, N3)
-    bench.reached(16 * MIB, mismatched=8, copied=9)  # not all of it: it is looked at again
+    bench.reached(16 * MIB, mismatched=8, copied=9)  # an incomplete window's count is discarded
     bench.stopped()
     bench.later(1000)
     for _ in range(40):
@@ -749,7 +745,7 @@ def checkpoints(bench: Bench) -> list[Checkpoint]:
     return [c for c in bench.proposed if isinstance(c, Checkpoint)]
 
 
-# --- who runs it -------------------------------------------------------------------------------
+# --- changes of nodes, members and writer during a sync ----------------------------------------
 
 
 def test_a_fenced_node_is_waited_for_no_more() -> None:
@@ -814,7 +810,7 @@ def test_a_change_of_the_members_begins_again_at_what_is_complete(answered: bool
     bench.ack(N2)
     bench.reached(8 * MIB)
     assert bench.committed(FailMember(ARRAY, C, "")) == [StopSync(ARRAY, 1)]
-    assert bench.held(N2)[0] == 8 * MIB  # the copying may not have ended yet
+    assert bench.held(N2)[0] == 8 * MIB  # md may still be copying the window
     if answered:
         bench.reached(16 * MIB, problem="interrupted")
     assert bench.held(N2)[0] == 8 * MIB
@@ -840,11 +836,11 @@ def test_a_pass_without_premise_is_over() -> None:
     assert bench.now.done and bench.held(N2) == (0, 0)
 
 
-# --- the end -----------------------------------------------------------------------------------
+# --- ending a sync -----------------------------------------------------------------------------
 
 
 def copy_all(bench: Bench, *lives: Life) -> list[Effect]:
-    """Play all windows up to the end; the effects of the last step."""
+    """Confirm and copy all remaining windows, and return the effects of the last step."""
     effects = bench.ack(*lives)
     for _ in range(100):
         ends = limits_of(effects)
@@ -861,7 +857,7 @@ def test_a_resync_ends_with_its_commit() -> None:
     assert bench.held(N2) == (0, 0)
     assert bench.proposed == [EndSync(ARRAY, 1)]
     bench.later(TIMING.retry_max_ms)
-    assert bench.proposed == [EndSync(ARRAY, 1)] * 2  # until it is done
+    assert bench.proposed == [EndSync(ARRAY, 1)] * 2  # the proposal is repeated until committed
     bench.committed(EndSync(ARRAY, 1))
     assert bench.now.done and bench.env.timers.next_ms is None
 
@@ -876,7 +872,7 @@ def test_a_recovery_ends_only_while_everybody_holds_everything() -> None:
     bench.ack(N1)
     assert bench.proposed == [EndSync(ARRAY, 1)]
     bench.later(10 * TIMING.hold_deadline_ms)
-    assert bench.held(N2) == (0, END)  # never let go while the end is being committed
+    assert bench.held(N2) == (0, END)  # the range stays suspended until `EndSync` is committed
     bench.committed(EndSync(ARRAY, 1))
     assert bench.now.done
     assert bench.held(N1) == bench.held(N2) == bench.held(N3) == (0, 0)
@@ -900,7 +896,7 @@ def test_slots_are_zeroed_one_by_one_once_their_bits_are_durable_and_before_any_
     state = change(mirror(N1, N2, N3, N4), EndLife(ARRAY, N4), EndLife(ARRAY, N3))
     bench = Bench(syncing(state, SyncKind.BITMAP), (N2,))
     assert bench.begin() == [MergeBits(ARRAY, 1, (2, 3))]
-    bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N3, ""))  # not asked for yet
+    bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N3, ""))  # an unrequested result is ignored
     assert bench.take() == []
     assert bench.bits() == [ZeroSlot(ARRAY, N3, 2)]
     bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N4, ""))
@@ -911,7 +907,7 @@ def test_slots_are_zeroed_one_by_one_once_their_bits_are_durable_and_before_any_
     assert bench.later(TIMING.retry_min_ms) == [ZeroSlot(ARRAY, N3, 2)]
     bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N3, ""))
     assert bench.take() == [ZeroSlot(ARRAY, N4, 3)]
-    assert bench.held(N2) == (0, 0)  # nothing is held yet
+    assert bench.held(N2) == (0, 0)  # no range is suspended before all slots are zeroed
     bench.now.on_slot_zeroed(SlotZeroed(ARRAY, N4, ""))
     assert bench.take() == [StartSync(ARRAY, 1, SyncKind.BITMAP, 0)]
     assert copy_all(bench, N2) == [StopSync(ARRAY, 1)]
@@ -919,7 +915,7 @@ def test_slots_are_zeroed_one_by_one_once_their_bits_are_durable_and_before_any_
 
 
 def test_a_member_that_fails_while_slots_are_zeroed_lets_the_pass_begin_anew_at_0() -> None:
-    """Its role is vacant from then on: md copies own writes wherever they are."""
+    """The failure leaves a role vacant, so md may copy the writer's new writes anywhere."""
     state = change(mirror(N1, N2, N4, raid_disks=3), EndLife(ARRAY, N4))
     bench = Bench(syncing(state, SyncKind.BITMAP), (N2,))
     bench.begin()

@@ -1,6 +1,7 @@
-"""Passes in a small random world: a network that loses, doubles and reorders, followers with
-failing writes, nodes that die, leave or join, writers that hand over. Checked by what really is
-held, copied and recorded, not by what anybody believes.
+"""A small random simulation of sync operations.
+
+Messages are lost, duplicated and reordered. Writes fail, nodes crash, leave or join, and the writer
+role moves. The checks use the simulated disks and md, not the state of the code under test.
 """
 
 import random
@@ -56,14 +57,14 @@ from mdcluster.core.timing import Timing
 from tests.unit.core.samples import ARRAY, MIB, N1, N2, N3, N4, A, change, mirror, syncing
 
 GRAIN = 128
-"""Sectors: what the world keeps account of."""
+"""The size in sectors of a grain, the unit in which the simulation tracks data."""
 
 BY_BITS = (SyncKind.RESYNC, SyncKind.BITMAP)
-"""Here md takes no position: it starts at 0 and copies what its slot says."""
+"""The sync kinds for which md ignores the start position and copies all dirty chunks from 0."""
 
 
 class Machine:
-    """One node: its core parts, its md, and what really is held there."""
+    """One node: the parts of its core that handle syncs, and a model of its md."""
 
     def __init__(self, life: Life, seed: int) -> None:
         self.life = life
@@ -71,16 +72,18 @@ class Machine:
         self.holds = Holds(self.env)
         self.now: Pass | None = None
         self.queue: list[Effect] = []
-        self.held = (0, 0)  # array sectors
-        self.stuck: set[int] = set()  # array sectors of failed writes that wait there
+        self.held = (0, 0)  # the range that md has suspended, in array sectors
+        self.stuck: set[int] = set()  # the array sectors of failed writes that md blocks
         self.position = 0
         self.copying: tuple[int, int] | None = None
 
 
 class World:
-    """torn: grains (positions) that differ between members in sync. Recorded they are by bits, in
-    slots by index, or by a position of a resync. missing: what a recovering member lacks, behind
-    its position or by the same bits.
+    """The nodes, the network and the true state of the disks.
+
+    `torn` has the grains that differ between in-sync members, and `missing` has the grains that a
+    recovering member lacks. Each such grain must be marked in `bits`, which is keyed by slot index,
+    or lie beyond the sync's position.
     """
 
     def __init__(self, seed: int, state: ArrayState, limits: SyncLimits):
@@ -94,9 +97,9 @@ class World:
         self.machines = {life.node: Machine(life, seed) for life in state.running}
         self.net: list[tuple[Life, Life, Hold | HoldAck]] = []
         self.now_ms, self.term = 1000, 1
-        self.furthest: Counter[SyncKind] = Counter()  # position that was allowed, while it is due
+        self.furthest: Counter[SyncKind] = Counter()  # highest `LimitSync` per unfinished sync
         self.proposals: list[ArrayChange] = []
-        self.times: Counter[int] = Counter()  # how often each grain was copied in this pass
+        self.times: Counter[int] = Counter()  # how often this sync has copied each grain
         self.takeovers, self.starts, self.handed_over = 0, 0, False
         self.calm = False
         self.chunk_grains = 1 if state.level == 10 else state.bitmap_chunk_sectors // GRAIN
@@ -109,10 +112,10 @@ class World:
     def kind(self) -> SyncKind | None:
         return self.state.sync.kind if self.state.sync else None
 
-    # --- bits ---
+    # --- the model of the bitmaps ---
 
     def tear(self, index: int, count: int) -> None:
-        """Whose slot this is dies in the middle of writes: they reached some members only."""
+        """Simulate a crash of the owner of slot `index` in the middle of `count` writes."""
         grains = self.rng.sample(range(self.end // GRAIN), count)
         if redundant(self.state):
             self.torn.update(grains)
@@ -120,7 +123,7 @@ class World:
             self.missing.update(grains)
         self.bits[index].update(grains)
         for grain in grains:
-            del self.times[grain]  # it is to be copied once more, rightly
+            del self.times[grain]  # copying a newly torn grain is not a repeat
 
     def own_bits(self, machine: Machine) -> set[int]:
         slot = self.state.slot_of(machine.life)
@@ -136,15 +139,15 @@ class World:
         self.whole_chunks(own)
 
     def whole_chunks(self, own: set[int]) -> None:
-        """A bit stands for a chunk of the bitmap: what begins in the middle of one begins there.
+        """Extend `own` to whole bitmap chunks, because one bit covers a chunk.
 
-        (Positions of a raid10 are taken for array sectors here: its chunks are small.)
+        For raid10, positions are treated as array sectors, and a chunk is a single grain.
         """
         chunk = self.chunk_grains
         own.update(*(range(g // chunk * chunk, (g // chunk + 1) * chunk) for g in set(own)))
 
     def next_dirty(self, machine: Machine, position: int) -> int:
-        """By the own slot, whatever is copied: of a new member it says nothing."""
+        """Return the first dirty position from `position` on in the machine's own slot."""
         left = (g * GRAIN for g in self.own_bits(machine) if g * GRAIN >= position)
         return min(left, default=self.end)
 
@@ -153,7 +156,7 @@ class World:
         return resume_point(self.state, reports)
 
     def expect_nothing_forgotten(self) -> None:
-        """What is torn stands in a slot that will be merged, or is still before the resync."""
+        """Assert that every torn or missing grain is in a bitmap slot or ahead of the sync."""
         slots = [s for s in self.state.slots if s.dirty or self.state.sync is not None]
         recorded = set[int]().union(*(self.bits[slot.index] for slot in slots))
         start = self.resume() if self.kind is SyncKind.RESYNC else self.end
@@ -163,16 +166,16 @@ class World:
         assert not forgotten, "torn, and nobody knows"
 
     def expect_few_copied_again(self) -> None:
-        """Two windows at most at each takeover from a dead writer, a chunk at each new start.
+        """Assert that a takeover repeats at most two windows, and a restart at most one chunk.
 
-        A writer that hands over keeps bits it cannot know to be obsolete: all bets are off.
+        The bound does not apply after a transfer, because the former writer keeps obsolete bits.
         """
         again = sum(times - 1 for times in self.times.values())
         windows = 2 * self.takeovers * self.limits.window_max_sectors // GRAIN
         windows += self.starts * self.chunk_grains
         assert again <= windows or self.handed_over, "copied again for nothing"
 
-    # --- roles ---
+    # --- writer changes, crashes, joins and departures ---
 
     def lead(self, life: Life, *, merge_all: bool) -> None:
         self.expect_nothing_forgotten()
@@ -198,7 +201,7 @@ class World:
         self.collect(machine)
 
     def become(self, state: ArrayState) -> None:
-        """This state is committed, applied and released everywhere."""
+        """Treat `state` as committed and applied, with writes unblocked on every node."""
         self.state = state
         indices = {slot.index for slot in state.slots}
         self.bits = {index: self.bits.get(index, set()) for index in indices}
@@ -213,7 +216,7 @@ class World:
         self.become(change(self.state, Checkpoint(ARRAY, sync.serial, self.resume()), end))
 
     def die(self, machine: Machine) -> None:
-        """It is gone for good, and fenced, in the middle of whatever it did."""
+        """Crash the machine in the middle of its writes, and fence it."""
         slot = self.state.slot_of(machine.life)
         assert slot is not None
         self.tear(slot.index, 3)
@@ -231,12 +234,12 @@ class World:
         else:
             self.tell_writer(machine.life)
         if self.state.sync is None:
-            self.next_pass()  # a recovery waits until what the dead node wrote is equal
+            self.next_pass()  # the recovery resumes after the dead node's chunks are resynced
         elif leads:
             self.lead(self.writer.life, merge_all=True)
 
     def rest(self) -> None:
-        """A commit that ends a pass is released when no window is being copied."""
+        """Quiesce the sync, as the writer does before it unblocks writes after ending a sync."""
         writer = self.writer
         assert writer.now is not None
         writer.now.suspend("it ends")
@@ -246,7 +249,7 @@ class World:
         writer.holds.note(writer.now.report())
 
     def write(self) -> None:
-        """The writer's host writes: while a member is not in sync its md means to copy that."""
+        """Simulate a write on the writer's host. In a degraded array, md marks it for copying."""
         if self.state.degraded:
             grain = self.rng.randrange(self.end // GRAIN)
             self.own_bits(self.writer).add(grain)
@@ -254,7 +257,7 @@ class World:
             self.check()
 
     def leave(self, machine: Machine) -> None:
-        """It stops in order, perhaps as a former writer that has merged bits."""
+        """Stop the machine cleanly. It may be a former writer whose slot has merged bits."""
         self.gone(machine, LeaveRunner(ARRAY, machine.life))
         self.tell_writer(machine.life)
 
@@ -293,7 +296,7 @@ class World:
         self.writer.now.resume("a node joins")
         self.collect(self.writer)
 
-    # --- the way of effects ---
+    # --- delivering messages and running effects ---
 
     def collect(self, machine: Machine) -> None:
         for effect in machine.env.take_effects():
@@ -328,9 +331,9 @@ class World:
         self.collect(machine)
 
     def drive(self, machine: Machine) -> None:
-        """The next step of this machine's md."""
+        """Run the next step of the machine's md."""
         if machine.copying is not None and self.cut_short(machine):
-            machine.copying = None  # without an answer of its own
+            machine.copying = None  # an interrupted step reports no result
         if machine.copying is not None:
             self.copy_ends(machine, machine.copying)
             return
@@ -384,7 +387,7 @@ class World:
         return any(isinstance(e, StopSync) for e in machine.queue) and self.rng.random() < 0.5
 
     def count(self, machine: Machine, lo: int, hi: int) -> set[int]:
-        """What a sync copies there: all for a new member, else what the own slot says."""
+        """Count a copy of each grain that md copies between `lo` and `hi`, and return them."""
         grains = self.step_of(machine, lo, hi)
         self.times.update(grains)
         return grains
@@ -411,7 +414,7 @@ class World:
                     machine.now.on_timer(key)
             self.collect(machine)
 
-    # --- what must hold ---
+    # --- invariants and commits ---
 
     def check(self) -> None:
         for machine in self.machines.values():
@@ -429,7 +432,7 @@ class World:
                 assert not any(lo <= s < hi for s in other.stuck), "copied over a held write"
 
     def commit(self) -> bool:
-        """The next proposal becomes state, applied and released everywhere. Whether all is done."""
+        """Commit and apply the next proposal. Return whether all syncs have finished."""
         one = self.proposals.pop(0)
         if isinstance(one, EndSync):
             assert self.kind is not None
@@ -450,7 +453,7 @@ class World:
         return isinstance(one, EndSync) and not self.next_pass()
 
     def next_pass(self) -> bool:
-        """The bits of nodes that died in the middle of the last pass, or a recovery after those."""
+        """Begin the next sync that is due, and return False if there is none."""
         kind = needs_sync(self.state)
         if kind is None:
             assert not self.torn, "a range was skipped"
@@ -462,10 +465,10 @@ class World:
         self.lead(self.writer.life, merge_all=False)
         return True
 
-    # --- the run ---
+    # --- the main loop ---
 
     def trouble(self) -> None:
-        """A write fails, or a failure is committed and released; a node joins or goes."""
+        """Inject a random event: a write, a write failure or its commit, or a change of nodes."""
         roll = self.rng.random()
         machine = self.rng.choice(list(self.machines.values()))
         if roll < 0.55 and machine is not self.writer:
@@ -545,7 +548,7 @@ def start_of(kind: SyncKind, level: int) -> ArrayState:
 def test_no_world_breaks_a_pass(
     kind: SyncKind, level: int, seed: int, speed_kib: int, chunk: int
 ) -> None:
-    """chunk: of the bitmap, smaller or larger than all windows."""
+    """`chunk` is the bitmap chunk size, which is either smaller or larger than every window."""
     limits = SyncLimits(2 * MIB, 8 * MIB, 4 * MIB, speed_kib)
     World(seed, replace(start_of(kind, level), bitmap_chunk_sectors=chunk), limits).run()
 

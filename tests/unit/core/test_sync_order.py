@@ -1,4 +1,4 @@
-"""The writer role follows the most urgent sync, and does not bounce."""
+"""Moving the writer role to the node with the most urgent sync, without oscillation."""
 
 from random import Random
 from types import SimpleNamespace

@@ -1,4 +1,4 @@
-"""How large the windows of a pass are, and how often they come."""
+"""The size and pace of sync windows."""
 
 import random
 from dataclasses import replace
@@ -25,7 +25,7 @@ from tests.unit.core.samples import MIB, N1, mirror
 def test_windows_are_never_empty_nor_beyond_the_end(
     lo: int, size: int, ten: bool, most: int
 ) -> None:
-    """Whole chunks of the bitmap (here 1 MiB) wherever one is no larger than a window may be."""
+    """A window ends on a bitmap chunk (1 MiB here), unless a chunk exceeds the largest window."""
     state = mirror(level=10 if ten else 1)
     hi = window_end(state, lo, size, most)
     grain = MIB if most >= MIB else 128
@@ -56,8 +56,7 @@ def test_the_pace_keeps_the_speed() -> None:
 
 
 class Disks:
-    """A pass over disks of a speed, where each window costs something beside the copying, and they
-    have more to do now and then."""
+    """A model of a sync on disks with a given speed, a fixed cost per window, and varying load."""
 
     def __init__(self, fixed_ms: int, mib_per_s: int, limits: SyncLimits | None = None) -> None:
         self.fixed_ms, self.mib_per_s = fixed_ms, mib_per_s
@@ -69,7 +68,7 @@ class Disks:
         self._announced_ms: dict[int, int] = {}
 
     def copy(self, windows: int) -> int:
-        """So many windows, each announced while the one before is copied; returns MiB/s."""
+        """Copy `windows` windows, announcing each one ahead, and return the speed in MiB/s."""
         begun_ms, begun = self.env.now_ms, self._complete
         state = replace(mirror(), size_sectors=1 << 40)
         for number in range(windows):
@@ -113,7 +112,7 @@ def test_no_trial_exceeds_the_greatest_window() -> None:
 
 @pytest.mark.parametrize("fixed_ms", [60, 120, 200])
 def test_disks_that_are_slow_to_flush_are_copied_all_the_same(fixed_ms: int) -> None:
-    """Windows shorter than the fixed part would hold writes hardly shorter."""
+    """Windows that copy for less than the fixed cost would barely shorten the suspension."""
     disks = Disks(fixed_ms, mib_per_s=150)
     disks.copy(50)
     assert disks.copy(400) > 30
@@ -128,7 +127,7 @@ def test_no_window_is_meant_to_last_as_long_as_its_deadline() -> None:
 
 
 def test_idle_nodes_get_nearly_the_speed_of_the_disks():
-    """Even without a lead, which would hide the fixed part: that takes 5 % of a 667 ms window."""
+    """The fixed cost is only 5% of a 667 ms window, even if md does not run one window ahead."""
     disks = Disks(fixed_ms=30, mib_per_s=150, limits=SyncLimits(window_max_sectors=256 * MIB))
     disks.pace.idle = True
     assert disks.copy(40) > 0.93 * 150
