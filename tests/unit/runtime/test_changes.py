@@ -1,4 +1,4 @@
-"""Commits in words: what differs, who asked, and nothing where nothing differs."""
+"""The `changed` events that describe each commit and name its proposer."""
 
 from collections.abc import Iterator
 from dataclasses import replace

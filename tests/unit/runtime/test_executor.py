@@ -1,4 +1,4 @@
-"""What takes time: order per array, and what must not wait for what."""
+"""The executor of slow effects: their order within an array, and their independence."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -90,7 +90,7 @@ STATE = ArrayState(
 
 
 class FakeDriver:
-    """Notes calls; a call named in `gates` waits until it is let through."""
+    """A driver that records its calls. A call named in `gates` blocks until its event is set."""
 
     def __init__(self) -> None:
         self.calls: list[str] = []
@@ -113,7 +113,7 @@ class FakeDriver:
             raise self.errors[name]
 
     def __getattr__(self, name: str) -> object:
-        if name == "committed":  # it has no error gates
+        if name == "committed":  # only a driver with error gates has this method
             raise AttributeError(name)
 
         async def call(*args: object, **options: object) -> None:
@@ -157,7 +157,7 @@ class FakeDriver:
 
 
 class FakeMembers:
-    """All that is asked of it but a prepare ends in `error`."""
+    """Member I/O that raises `error`. Only `prepare` may be called while `error` is None."""
 
     def __init__(self) -> None:
         self.error: Exception | None = None
@@ -232,7 +232,7 @@ class Rig:
         self.members = FakeMembers()
         self.events: list[Event] = []
         self.broken: list[BaseException] = []
-        self.then: dict[Event, Effect] = {}  # what the core does at once when it hears of it
+        self.then: dict[Event, Effect] = {}  # the core's immediate response to an event
         self._changed = self.driver.changed
         self.executor = Executor(
             self.driver,  # type: ignore[arg-type]
@@ -322,7 +322,7 @@ async def test_effects_of_an_array_run_one_after_the_other(rig: Rig) -> None:
 async def test_what_lets_writes_go_is_asked_of_md_until_it_is_done(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, effect: Effect, call: str
 ) -> None:
-    """The core does not ask for it again; md may be late with what it was asked for before."""
+    """The core does not repeat these effects, so the executor must retry while md is slow."""
     monkeypatch.setattr("mdcluster.runtime.executor.INSIST_MIN_S", 0.001)
     rig.driver.errors[call] = AccessLateError("an earlier access has not returned yet")
     rig.start(effect, SampleStates(ARRAY))
@@ -330,7 +330,7 @@ async def test_what_lets_writes_go_is_asked_of_md_until_it_is_done(
     assert rig.events == []
     del rig.driver.errors[call]
     await rig.until(Sampled(ARRAY, True, ""))
-    rig.driver.errors[call] = DriverError("md refuses")  # for good
+    rig.driver.errors[call] = DriverError("md refuses")  # a permanent error is not retried
     rig.start(effect, SampleStates(ARRAY))
     await rig.when(lambda: len(rig.events) == 2)
 
@@ -389,7 +389,7 @@ async def test_an_array_that_does_not_run_here_holds_anything(rig: Rig) -> None:
 @pytest.mark.parametrize(
     ("status", "clean"),
     [
-        (replace(STATUS, write_pending=True), True),  # what `active` is there to end
+        (replace(STATUS, write_pending=True), True),  # the `Activate` that follows ends this state
         (replace(STATUS, writes_in_flight=1), False),
         (replace(STATUS, thread_idle=False), False),
         (replace(STATUS, members=(replace(GOOD, blocked=True, faulty=True),)), False),
@@ -424,7 +424,7 @@ async def test_copying_holds_up_nothing_and_a_stop_comes_after_its_last_word(rig
 async def test_copying_that_waits_for_a_release_does_not_keep_that_back(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To hold its own writes it may need one that has failed meanwhile to be let go."""
+    """To suspend local writes, the copy may need a failed write to be unblocked first."""
 
     async def stop_sync(array: ArrayId) -> None:
         rig.driver.calls.append("stop_sync")
@@ -468,7 +468,7 @@ async def test_hold_all_is_at_once_and_covers_what_starts_later(rig: Rig) -> Non
     assert rig.driver.said["hold_all"] == (True,)
 
 
-# --- what an earlier process left running -------------------------------------------------------
+# --- arrays inherited from an earlier daemon ---------------------------------------------------
 
 
 def inherit(rig: Rig) -> None:
@@ -484,7 +484,7 @@ def inherit(rig: Rig) -> None:
 
 
 async def test_nothing_is_applied_to_an_inherited_array_while_md_may_still_copy(rig: Rig) -> None:
-    """Once it is applied others write where it was copying."""
+    """After the apply, other nodes may write to the range that md was copying."""
     inherit(rig)
     still = rig.gate("stop_sync")
     first, applied = apply(2)
@@ -528,10 +528,10 @@ async def test_what_is_not_to_be_left_by_force_is_kept_while_in_use(rig: Rig) ->
     await rig.until(ArrayLeft(ARRAY, True))
 
 
-# --- prepared stops, and what survives them -----------------------------------------------------
+# --- prepared stops and their cancellation -----------------------------------------------------
 
 OP = (1 << 32) + 7
-"""As a writer of term 1 numbers its rounds."""
+"""A round number of the writer of term 1. The upper 32 bits are the term."""
 
 
 def stopping(op: int = OP) -> tuple[PrepareDevices, Prepared]:
@@ -568,7 +568,7 @@ async def test_a_prepared_stop_stops_and_its_commit_finds_that_done(rig: Rig) ->
     stamp = Stamp(1, 4)
     rig.start(Apply(Entry(ARRAY, stamp, replace(STATE, running=(), active=False))))
     await rig.until(Applied(ARRAY, stamp, ""))
-    rig.start(ForgetPrepared(OP), SampleStates(ARRAY))  # too late: nothing is set up again
+    rig.start(ForgetPrepared(OP), SampleStates(ARRAY))  # a committed stop cannot be cancelled
     await rig.until(Sampled(ARRAY, True, ""))
     assert rig.driver.calls == ["stop", "apply"]
 
@@ -617,7 +617,7 @@ async def test_a_late_state_does_not_start_what_its_writer_is_stopping(rig: Rig)
     await rig.when(lambda: rig.driver.running)
     rig.start(SampleStates(ARRAY))
     await rig.until(Sampled(ARRAY, True, ""))
-    assert "activate" not in rig.driver.calls  # a member was failed: the release comes first
+    assert "activate" not in rig.driver.calls  # writes stay blocked after a member failure
 
 
 async def test_a_new_writer_that_lists_it_starts_it_again(rig: Rig) -> None:
@@ -645,8 +645,7 @@ async def test_a_start_after_the_stop_is_no_late_state(rig: Rig) -> None:
 
 
 async def test_no_other_shape_while_a_member_keeps_md_waiting(rig: Rig) -> None:
-    """Committed all the same, it could not be applied before the failure behind it is released, and
-    that not before it is applied."""
+    """A committed reshape would deadlock: it waits for a failed write that waits for its apply."""
     await run_an_array(rig)
     rig.driver.waits_for = "the failure of /dev/b is pending"
     rig.start(PrepareDevices(OP, ARRAY, (), stopping=False))
@@ -697,7 +696,7 @@ async def test_what_was_left_is_not_set_up_again(rig: Rig) -> None:
     assert "activate" not in rig.driver.calls
 
 
-# --- every effect has its answer ----------------------------------------------------------------
+# --- completion events, also after errors ------------------------------------------------------
 
 
 async def test_a_sync_that_did_not_begin_is_told_by_the_first_limit(rig: Rig) -> None:
@@ -766,7 +765,7 @@ async def test_fencing_of_a_life_is_under_way_once(rig: Rig) -> None:
 
 
 async def test_the_core_may_ask_again_as_soon_as_it_hears_of_a_fencing(rig: Rig) -> None:
-    """The life answered while it was being fenced, and fell silent again: this confirms nothing."""
+    """If the node answered during the fence and fell silent again, the core needs a new fence."""
     rig.then[Fenced(LIFE, "seen", 7)] = Fence(LIFE, "n", 9, NEVER)
     rig.fencing.let.set()
     rig.start(Fence(LIFE, "n", 7, NEVER))

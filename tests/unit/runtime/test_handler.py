@@ -1,4 +1,4 @@
-"""Requests of several changes: what is asked of the core, and when it counts as done."""
+"""The control request handler: the proposals that it makes, and when it reports success."""
 
 import asyncio
 import itertools
@@ -47,7 +47,7 @@ from tests.unit.requests import kit
 
 
 class Core:
-    """Answers each proposal as it is told."""
+    """A fake runtime that gives `answers` to proposals in turn, and `possible` to dry runs."""
 
     persist_problem = ""
     inquiry = Inquiry(lambda node, message: False)
@@ -102,12 +102,12 @@ def handler_of(
 
 
 def grow_args(proposal: str = "p") -> GrowArgs:
-    """Of a request that adds a device, and then a role for it."""
+    """Return the arguments of a request with two changes: add a device, then add a role."""
     return GrowArgs(proposal, "/dev/md/data", raid_disks=3, devices=("/dev/c",))
 
 
 async def grow(core: Core, proposal: str = "p", times: int = 1) -> Reply:
-    """The last reply to it."""
+    """Send the `grow_args` request `times` times, and return the last reply."""
     handler = handler_of(core)
     replies: list[Reply] = []
     args = grow_args(proposal)
@@ -117,7 +117,7 @@ async def grow(core: Core, proposal: str = "p", times: int = 1) -> Reply:
 
 
 async def test_a_request_is_done_when_its_last_change_is() -> None:
-    """The last change has the request's own id: what is asked again is done only if that one is."""
+    """Only the last change has the request's ID, so a retry succeeds only if all steps are done."""
     core = Core("done", "done")
     assert (await grow(core)).state == "done"
     assert [asked.proposal for asked in core.asked] == ["p/1", "p"]
@@ -142,7 +142,7 @@ async def test_nothing_is_asked_for_if_not_all_of_it_is_possible() -> None:
 
 
 async def test_each_step_is_told_when_it_is_done() -> None:
-    """A refusal that nobody could foresee leaves no doubt about what was made before it."""
+    """If a later step is refused unexpectedly, the client knows which steps were committed."""
     core, replies = Core("done", "done", "refused"), list[Reply]()
     steps = tuple(MemberStep(verb, "/dev/a") for verb in (Verb.FAIL, Verb.REMOVE, Verb.ADD))
     request = request_of(1, Verb.MANAGE, ManageArgs("p", "data", steps))
@@ -152,14 +152,14 @@ async def test_each_step_is_told_when_it_is_done() -> None:
 
 
 async def test_a_retry_is_not_wondered_about_again() -> None:
-    """Its first part may be done by now, and so not possible any more."""
+    """The first change may be committed by now, so a second dry run could refuse it."""
     core = Core("done", "done", "done", "done")
     await grow(core, times=2)
     assert len(core.wondered) == 1 and len(core.asked) == 4
 
 
 async def test_a_retry_after_a_restart_goes_on_where_the_request_had_come() -> None:
-    """mdcadm asks again by itself; what was failed and removed is no member any more."""
+    """mdcadm retries automatically, and by then the device is already failed and removed."""
     state, removed = kit.mirror(), disks.device(0)
     state = disks.after(state, FailMember(kit.ARRAY, removed, "asked"))
     view = kit.view(disks.after(state, RemoveMember(kit.ARRAY, removed)))
@@ -178,7 +178,7 @@ async def test_a_retry_after_a_restart_goes_on_where_the_request_had_come() -> N
 
 
 async def test_a_copy_of_a_raid10_is_failed_and_removed_in_one_request() -> None:
-    """Those that have failed have no role any more, by which they could be told."""
+    """A failed member loses its role, so `set-B` would no longer match it in the second step."""
     state = replace(kit.mirror(), level=10, layout=0x102, chunk_sectors=1024)
     core, replies = Core("done", "done"), list[Reply]()
     steps = (MemberStep(Verb.FAIL, "set-B"), MemberStep(Verb.REMOVE, "set-B"))
@@ -190,7 +190,7 @@ async def test_a_copy_of_a_raid10_is_failed_and_removed_in_one_request() -> None
 
 
 async def test_what_this_node_alone_has_stored_is_not_said_to_be_done() -> None:
-    """Before it started it stored the change, of which its writer could tell nobody any more."""
+    """The node stored the change before its restart, but the writer reached no quorum for it."""
     view = kit.view(kit.mirror())
     stored = tuple(replace(entry, recent=("p",)) for entry in view.entries)
     now = [replace(view, entries=stored, applied=())]
@@ -206,19 +206,19 @@ async def test_what_this_node_alone_has_stored_is_not_said_to_be_done() -> None:
     waits = asyncio.create_task(handler.handle(request, ReplySink(1, hear)))
     await heard.wait()
     assert "a writer must confirm" in replies[0].text and not core.asked
-    now[0] = view  # another one was committed in its place
+    now[0] = view  # a later writer committed a state without the change
     observe.tell("changed", {})
     await waits
     assert [asked.proposal for asked in core.asked] == ["p"]
 
 
 async def test_what_happens_together_is_looked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A look at many arrays takes milliseconds, and a resync tells of each window."""
+    """Refreshing the status of many arrays takes milliseconds, and each window sends an event."""
     looks: list[NodeView] = []
     looked = asyncio.Event()
 
     def note(looking: Handler, view: NodeView) -> tuple[()]:
-        if looking is handler:  # those of earlier tests listen until they are collected
+        if looking is handler:  # handlers of earlier tests listen until they are garbage-collected
             looks.append(view)
             looked.set()
         return ()
@@ -285,7 +285,7 @@ async def test_nobody_vouches_in_vain_for_the_death_of_a_node(
 
 
 async def test_the_death_of_a_host_that_was_replaced_can_be_vouched_for() -> None:
-    """It was another node then: which of them the writer waits for only the core knows."""
+    """The name has two node UUIDs, and only the core knows which node the writer waits for."""
     old = NodeId("00000000-0000-0000-0000-000000000000")
     names = (*kit.view().names, (old, "n1"))
     view = replace(kit.view(), names=names, waiting=(FORMER_LIFE,))
@@ -293,7 +293,7 @@ async def test_the_death_of_a_host_that_was_replaced_can_be_vouched_for() -> Non
 
 
 async def vouched(view: NodeView) -> list[FenceAcked]:
-    """What the core is told when somebody says that n1 is dead."""
+    """Send `--fence-ack n1` to the handler, and return the events that the core receives."""
     fed: list[FenceAcked] = []
     runtime = SimpleNamespace(me=kit.LIVES[0], feed=fed.append)
     handler = Handler(
@@ -330,7 +330,7 @@ async def test_who_asks_is_told_once_and_that_it_was_refused() -> None:
 
 
 async def test_an_array_was_updated_when_it_had_its_newest_commit() -> None:
-    """Not when it was made, which is all that its state tells."""
+    """The state's own `updated_s` is the creation time here, so the handler must note commits."""
     state = kit.mirror()
     views = [kit.view(state)]
     handler = handler_of(Core(), now=lambda: views[-1])

@@ -1,4 +1,4 @@
-"""What happened is kept over restarts, in bounds, whatever becomes of the file."""
+"""The event history: it survives restarts, has a bounded size, and tolerates a damaged file."""
 
 import json
 import logging
@@ -83,7 +83,7 @@ def test_what_cannot_be_read_is_left_out(tmp_path: Path) -> None:
     again = opened(tmp_path)
     assert [entry.node for entry in again.after(0).entries] == ["a", "c"]
     assert again.after(0).last == 3
-    again.publish("node_up", on="a", node="d")  # behind half a line
+    again.publish("node_up", on="a", node="d")  # the entry is appended after a truncated line
     again.close()
     assert [entry.node for entry in opened(tmp_path).after(0).entries] == ["a", "c", "d"]
 

@@ -13,7 +13,7 @@ BEAT = Beat(1, 1, 1, ())
 
 @pytest.fixture
 def busy(monkeypatch):
-    """An inbox with time for one message per turn of the loop, and what it has delivered."""
+    """Return an inbox that delivers one message per loop iteration, and the delivered messages."""
     monkeypatch.setattr(inbox, "SLICE_S", 0)
     seen = []
     return inbox.Inbox(lambda _, payload: seen.append(CODEC.decode(payload))), seen

@@ -1,7 +1,7 @@
-"""A daemon that starts again beside arrays that run on: core, runtime and a driver that outlives.
+"""Restarting the daemon while its arrays keep running.
 
-The arrays are the embedded driver's, whose object plays the kernel: it stays when a "daemon"
-(core, runtime, store) goes, and the next one inherits from it.
+An embedded driver plays the kernel. The driver object survives while the core, runtime and store
+are replaced, and the next "daemon" inherits its arrays.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from tests.unit.runtime.test_single_node import BLOCK, PATIENCE_S, TIMING, Alone
 
 
 class Outliving(EmbeddedDriver):
-    """Its arrays outlive whoever uses it; what `inherit` promises, kept over embedded arrays."""
+    """An embedded driver whose arrays outlive the daemon, as the kernel driver's arrays do."""
 
     @property
     def outlives_daemon(self) -> bool:
@@ -51,11 +51,11 @@ class Outliving(EmbeddedDriver):
                         listener.member_failed(array, member.device, "still held")
 
     async def close(self) -> None:
-        """They run on."""
+        """Leave the arrays running."""
 
 
 class Boot:
-    """One boot of a host: md, and one daemon after the other."""
+    """One boot of a host, with one md and a succession of daemons."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -79,7 +79,7 @@ class Boot:
         self.daemon = None
 
     async def held(self, block: int) -> "asyncio.Task[None]":
-        """A write that md holds, after another that shows that it was asked to."""
+        """Start a write to `block`, assert that md suspends it, and return its task."""
         assert self.client is not None
         task = asyncio.create_task(write(self.client, block, b"h"))
         assert bytes(await self.client.read(block * BLOCK, BLOCK)) != b"h" * BLOCK
@@ -96,7 +96,7 @@ class Boot:
 
 @pytest.fixture
 async def boot(tmp_path: Path) -> AsyncIterator[Boot]:
-    """One daemon has created an array, which has one client."""
+    """Yield a host whose first daemon has created an array, with one connected client."""
     (tmp_path / "state").mkdir()
     made = Boot(tmp_path)
     daemon = await made.start()
@@ -134,7 +134,7 @@ async def test_a_failure_while_the_daemon_is_away_is_committed_by_the_next(boot:
 
 
 async def test_changes_go_on_under_ids_of_their_own(boot: Boot) -> None:
-    """The same life proposes again: what an earlier process of it asked for is not meant."""
+    """A restarted daemon has the same incarnation, but must not reuse earlier proposal IDs."""
     for number in range(2):
         await boot.die()
         daemon = await boot.start()
@@ -177,15 +177,12 @@ async def test_what_no_commit_is_about_stays_held_and_is_told(boot: Boot, tmp_pa
     (told,) = [wait for wait in boot.daemon.node.view().waiting if wait.key == ARRAY]
     assert told.cause is Cause.UNKNOWN and "mdadm --stop" in told.ends
     await EmbeddedDriver.close(boot.md)
-    with pytest.raises(NbdError):  # its client was cut off
+    with pytest.raises(NbdError):  # closing the driver disconnected the client
         await held
 
 
-# --- slots --------------------------------------------------------------------------------------
-
-
 class Slots:
-    """Members as far as the own slot goes."""
+    """A fake of the member I/O that records which bitmap slots the node clears."""
 
     def __init__(self) -> None:
         self.cleared: list[int] = []
@@ -213,9 +210,6 @@ async def test_a_slot_is_cleared_only_if_it_was_given_to_this_very_process(
     with pytest.raises(DriverError, match="not found on this node"):
         await arrays.apply(state, lambda _: asyncio.sleep(0))
     assert slots.cleared == cleared
-
-
-# --- which md, which life -----------------------------------------------------------------------
 
 
 def opened(folder: Path, kind: str) -> Md:

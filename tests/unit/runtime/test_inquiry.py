@@ -1,4 +1,4 @@
-"""What --why learns from other nodes and from the journal's latency."""
+"""The waits that `--why` collects from other nodes and from the journal's latency."""
 
 import asyncio
 from types import SimpleNamespace

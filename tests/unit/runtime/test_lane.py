@@ -1,4 +1,4 @@
-"""The lane: persist before send, urgent at once, in order, bounded."""
+"""The bounded effect queue, which delays non-urgent effects until earlier records are durable."""
 
 import asyncio
 import threading
@@ -26,7 +26,7 @@ LIMIT_S = 60
 
 
 class Journal:
-    """Stores when it is let; refuses when it is told to."""
+    """A fake journal. Each append raises the next of `failures`, or else waits for `let`."""
 
     def __init__(self) -> None:
         self.batches: list[list[Record]] = []
@@ -43,7 +43,7 @@ class Journal:
 
 
 class Owner:
-    """Notes what the lane carries out, and wakes who waits for it."""
+    """A fake runtime that records the effects and notifications from the effect queue."""
 
     def __init__(self) -> None:
         self.out: list[object] = []

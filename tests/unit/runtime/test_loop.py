@@ -1,4 +1,4 @@
-"""The runtime around a core that is told what to answer."""
+"""The runtime's event loop, with a scripted fake core."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -54,7 +54,7 @@ LIMIT_S = 60
 
 
 class FakeCore:
-    """Answers each event as `on` says; notes all."""
+    """A core that records every event and returns the effects that `on` gives for it."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []
@@ -139,7 +139,7 @@ async def test_messages_of_peers_reach_the_core_decoded(rig: Rig) -> None:
 
 
 async def test_what_comes_before_the_start_waits_for_it(rig: Rig) -> None:
-    """A core that was not started yet would not withhold its vote."""
+    """A core that has not been started would not withhold its vote."""
     rig.runtime.peer_up("peer", "its boot", "b", 7)
     rig.runtime.message("peer", CODEC.encode(Query(3)))
     assert rig.core.events == []
@@ -159,7 +159,7 @@ async def test_what_the_codec_refuses_is_counted_and_goes_no_further(rig: Rig) -
 
 
 async def test_a_term_that_no_commit_could_carry_goes_no_further(rig: Rig) -> None:
-    """Every node would adopt it, and none could ever be elected after it."""
+    """Every node would adopt the oversized term, and no writer could be elected afterwards."""
     rig.runtime.start()
     rig.runtime.peer_up("peer", "its boot", "b", 7)
     rig.core.events.clear()
@@ -251,7 +251,7 @@ async def test_the_first_step_after_a_freeze_tells_of_it_once(tmp_path: Path) ->
     with observe.observed.connected_to(note, sender="stalled"):
         runtime.feed(ShutdownAsked())
         assert told == []
-        now_ms[0] = 64_000  # a message is handled before the timer that is due
+        now_ms[0] = 64_000  # the next event arrives before the overdue timer fires
         runtime.feed(ShutdownAsked())
         runtime.feed(ShutdownAsked())
     assert [facts["late_ms"] for facts in told] == [3000]
@@ -260,7 +260,7 @@ async def test_the_first_step_after_a_freeze_tells_of_it_once(tmp_path: Path) ->
 
 
 async def test_a_core_that_asks_for_no_other_time_is_not_late(tmp_path: Path) -> None:
-    """A spectator that has lost the writer has nothing to wait for."""
+    """A core may set no new timer: a spectator that has lost the writer has no deadline."""
     rig = Rig(tmp_path)
     now_ms = [1000]
     runtime = Runtime(ME, rig.core, rig.gate, rig.store, stalled_ms=400, clock_ms=lambda: now_ms[0])
@@ -278,7 +278,7 @@ async def test_a_core_that_asks_for_no_other_time_is_not_late(tmp_path: Path) ->
         now_ms[0] = 9000
         runtime.feed(ShutdownAsked())
         assert late_ms == []
-        now_ms[0] = 9500  # a timer that is late by itself is told
+        now_ms[0] = 9500  # a timer that fires late is still reported as a stall
         await rig.core.until(Tick())
     assert late_ms == [500]
     await runtime.close()
@@ -326,7 +326,7 @@ async def test_answers_reach_who_asked_until_they_lose_interest(rig: Rig) -> Non
 
 
 async def test_what_no_peer_would_accept_is_refused(rig: Rig) -> None:
-    """It would end this node when it is sent or stored."""
+    """A request that cannot be encoded would stop the node when it is sent or stored."""
     rig.runtime.start()
     for proposal, name in (("p" * 1025, "b"), ("\ud800", "b"), ("p", "\udcff")):
         for event in (
@@ -379,7 +379,7 @@ async def test_a_state_directory_that_refuses_is_told_to_the_core(
 async def test_who_waits_is_told_that_the_state_directory_refuses(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What the writer tells of the change stands behind the record that cannot be written."""
+    """The normal progress reply is queued behind the record that cannot be written."""
 
     def refusing(records: list[Record]) -> None:
         raise StoreError("full")

@@ -1,4 +1,4 @@
-"""The bound /proc/mdstat lists each array once, and is current before a commit is acknowledged."""
+"""The copy that is bind-mounted over `/proc/mdstat`: its array names, and when it is updated."""
 
 import asyncio
 import re

@@ -1,4 +1,4 @@
-"""The daemon's copy of /proc/mdstat follows the commits, not only the clock."""
+"""The daemon's copy of `/proc/mdstat`, which is updated on commits as well as periodically."""
 
 import asyncio
 import resource
@@ -78,7 +78,7 @@ def test_the_mount_helper_is_awaited_whatever_the_number_of_open_files(tmp_path,
     try:
         bound.clear()
         helper, answered = bound._child, select.poll()
-        assert helper.stdout.fileno() >= 1024  # beyond select(2)
+        assert helper.stdout.fileno() >= 1024  # select(2) cannot handle this descriptor
         answered.register(helper.stdout, select.POLLIN)
         assert answered.poll(0)
         bound.close()

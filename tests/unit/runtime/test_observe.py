@@ -1,4 +1,4 @@
-"""Log lines an administrator can follow, and the words systemd hears."""
+"""The format of log lines, and the notifications to systemd."""
 
 import json
 import logging

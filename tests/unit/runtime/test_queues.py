@@ -1,4 +1,4 @@
-"""A burst of work leaves room for the event loop's sockets and timers."""
+"""Work queues, which spread a burst so that the event loop can still serve sockets and timers."""
 
 import asyncio
 from collections import Counter
@@ -8,7 +8,7 @@ from mdcluster.runtime.queues import BURST_MAX, Queues
 
 
 class Burst:
-    """Notes in which turn of the event loop each piece of work starts."""
+    """Work queues that record the iteration of the event loop in which each job starts."""
 
     def __init__(self):
         self.errors, self.started, self.turn = [], {}, 0

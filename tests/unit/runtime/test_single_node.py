@@ -1,4 +1,4 @@
-"""One node whole but for its mesh: the real core drives the real driver over image files."""
+"""A single node without a mesh: the real core drives the embedded driver on image files."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -72,7 +72,7 @@ class Alone:
         inherited: tuple[ArrayId, ...] = (),
         state: str = "state",
     ) -> None:
-        """driver, inherited: of an earlier process of the same life, and what it runs."""
+        """`driver` and its running arrays, `inherited`, come from an earlier daemon of the boot."""
         self.folder = folder
         paths = [folder / f"disk{n}.img" for n in range(3)]
         self.images = [str(p) if p.exists() else image(folder, p.name) for p in paths]
@@ -135,7 +135,7 @@ class Alone:
         assert self.runtime.fault is None
 
     async def ask(self, change: Change) -> tuple[str, str]:
-        """How it ended: done or refused, and why."""
+        """Propose `change`, and return the final state ("done" or "refused") and its text."""
         self._asked += 1
         answer: asyncio.Future[tuple[str, str]] = asyncio.get_running_loop().create_future()
         proposal = f"proposal {self._asked}"
@@ -154,7 +154,7 @@ class Alone:
         await self.released()
 
     async def released(self) -> None:
-        """All that was committed is applied, released and, after that, activated."""
+        """Wait until writes are unblocked for every applied commit, and md accepts writes."""
         await until(lambda: self.node.replica.released == self.node.replica.applied)
         await until(lambda: self.driver.status(ARRAY).clean)
 
@@ -240,7 +240,7 @@ async def test_a_write_over_a_failing_member_is_held_then_acknowledged(alone: Al
     held = asyncio.create_task(write(client, 0, b"b"))
     held.add_done_callback(lambda _: states.append(alone.state_of(1)))
     await held
-    assert states == [MemberState.FAULTY]  # committed and applied before it was acknowledged
+    assert states == [MemberState.FAULTY]  # the failure was applied before the write completed
     assert alone.on_disk(0, 0) == b"b" * BLOCK
     assert alone.on_disk(1, 0) == b"a" * BLOCK
     for _ in range(4):
@@ -269,7 +269,7 @@ async def test_an_array_in_use_is_not_stopped_and_goes_on(alone: Alone) -> None:
 
 
 async def test_a_stop_prepared_in_vain_loses_neither_holds_nor_writes(alone: Alone) -> None:
-    """As a writer would that is refused elsewhere: the core knows nothing of it."""
+    """The test bypasses the core to play a writer whose stop another node has refused."""
     await alone.create()
     client = await alone.client()
     await write(client, 0, b"a")

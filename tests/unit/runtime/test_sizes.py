@@ -1,4 +1,4 @@
-"""The largest cluster there may be: a message that is too long would end each node that says it."""
+"""Message sizes in the largest allowed cluster. An oversized message would stop its sender."""
 
 from dataclasses import replace
 from uuid import UUID

@@ -1,4 +1,4 @@
-"""The journal of the state directory: nothing is forgotten silently, nothing half counts."""
+"""The journal in the state directory: appends are atomic, and no record is lost silently."""
 
 import errno
 import logging
@@ -129,7 +129,7 @@ def test_damage_in_the_middle_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_last_record_that_has_rotted_is_refused(tmp_path: Path) -> None:
-    """It was acknowledged; what a crash has torn is short, or has sectors that are empty."""
+    """The record was acknowledged. A record torn by a crash would be short or have zero sectors."""
     before = filled(tmp_path, [promise(1)])
     store = Store.open(tmp_path, fresh=False)
     store.append([promise(2), entry(2, 2)])
@@ -177,7 +177,7 @@ def test_a_journal_of_the_same_format_is_read_whichever_version_made_it(tmp_path
 
 
 def test_a_journal_cut_off_before_its_promise_is_refused(tmp_path: Path) -> None:
-    """No crash leaves one: a new file takes its name whole. The node could vote twice."""
+    """A new journal appears by rename, so no crash explains this. The node could vote twice."""
     whole = filled(tmp_path, [StartRecord(1, 500), promise(3, NODE)])
     second = whole.index(MAGIC, len(HEAD) + 1)
     for end in (len(HEAD) - 1, len(HEAD), len(HEAD) + 7, second, len(whole) - 1):
@@ -189,7 +189,7 @@ def test_a_journal_cut_off_before_its_promise_is_refused(tmp_path: Path) -> None
 def test_a_journal_that_can_only_be_read_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a backup may have put it back."""
+    """A restore from a backup may leave the journal read-only."""
     filled(tmp_path, [StartRecord(1, 500)])
     real = os.open
 
@@ -331,7 +331,7 @@ def test_a_first_start_on_a_full_file_system_names_the_cause(tmp_path, monkeypat
 def test_a_journal_that_cannot_be_compacted_stays_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As without a free inode: the old file takes more, and there is no new one."""
+    """Without a free inode, appends to the old file succeed but no new file can be created."""
     monkeypatch.setattr(store_module, "COMPACT_BYTES", 500)
     monkeypatch.setattr(store_module, "FILE_MAX_BYTES", 8000)
     store = Store.open(tmp_path, fresh=True)

@@ -1,4 +1,4 @@
-"""What a node answers about an array whose newest state it may not know: real cores, scripted."""
+"""`--wait` and `--detail` on a node whose state may be stale, with real cores in a scenario."""
 
 import asyncio
 from collections.abc import Callable
@@ -27,7 +27,7 @@ ELECTED_MS = 5_000
 
 
 class Daemon:
-    """What a handler needs of the daemon of a scenario's host."""
+    """An adapter that lets a `Handler` use a scenario's host as its runtime."""
 
     persist_problem = ""
     inquiry = Inquiry(lambda node, message: False)
@@ -66,7 +66,7 @@ class Daemon:
 
 
 class Asking:
-    """One request to one node, while the time of the scenario goes on."""
+    """A request to one node, which runs while the test advances the scenario's clock."""
 
     def __init__(self, cluster: Runner, name: str, verb: Verb, args: ArrayArgs) -> None:
         self._world = cluster.world
@@ -76,9 +76,9 @@ class Asking:
         self.task = asyncio.create_task(handler.handle(request_of(1, verb, args), sink))
 
     async def go_on(self, ms: int) -> None:
-        """For so long, or until it is answered."""
+        """Advance the scenario by `ms`, or until the request is answered."""
         for _ in range(ms // STEP_MS):
-            for _ in range(10):  # whoever waits for what the last step brought
+            for _ in range(10):  # let the handler's tasks react to the last step
                 await asyncio.sleep(0)
             if self.task.done():
                 return
@@ -87,7 +87,7 @@ class Asking:
 
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], Runner]:
-    """Runs these commands; the cluster as they leave it."""
+    """Return a function that runs scenario commands and returns the resulting cluster."""
     monkeypatch.setattr(handler_module, "PROGRESS_S", 0)
 
     def run(commands: str) -> Runner:
@@ -105,7 +105,7 @@ RESYNC = "cluster a; hold-effects a LimitSync; array r0 d1 d2; advance 100; "
 
 
 async def test_a_resync_is_waited_for_while_nobody_runs_the_array(scenario: Scenario) -> None:
-    """The only daemon restarts: its former life is ended before the new one has joined."""
+    """The only daemon restarts, and its old incarnation ends before the new incarnation joins."""
     cluster = scenario(f"{RESYNC}kill a; start a; hold-effects a LimitSync")
     wait = Asking(cluster, "a", Verb.WAIT, ArrayArgs("r0"))
     await wait.go_on(ELECTED_MS)
@@ -119,7 +119,7 @@ async def test_a_resync_is_waited_for_while_nobody_runs_the_array(scenario: Scen
 
 
 async def test_nothing_to_wait_for_is_not_said_from_memory(scenario: Scenario) -> None:
-    """While this node was down a member was replaced, which recovers."""
+    """While node c was down, a member was replaced, and the new member is still recovering."""
     cluster = scenario(
         "cluster a b c; array r0 d1 d2 clean; advance 500; kill c; agent c works; advance 200; "
         "propose a p1 fail r0 d2; fence-confirms c; until done p1; propose a p2 remove r0 d2; "
