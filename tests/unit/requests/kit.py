@@ -1,4 +1,4 @@
-"""Looks without devices, and a node's view, for the tests of requests."""
+"""Fake device scans and node views for the tests of requests."""
 
 from uuid import UUID
 

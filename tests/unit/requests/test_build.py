@@ -1,4 +1,4 @@
-"""Arguments to changes: what is meant, what is refused and in which words, and any nonsense."""
+"""Turning request arguments into changes or refusals, including random arguments."""
 
 from dataclasses import replace
 from itertools import count
@@ -83,7 +83,7 @@ def refused(one: CreateArgs, looks: dict[str, Look] | None = None) -> str:
     return str(caught.value)
 
 
-# --- create --------------------------------------------------------------------------------------
+# --- creating an array -------------------------------------------------------------------------
 
 
 def test_a_mirror_is_planned_and_the_core_takes_it() -> None:
@@ -98,7 +98,7 @@ def test_a_mirror_is_planned_and_the_core_takes_it() -> None:
 
 
 def test_the_smallest_device_decides() -> None:
-    """Whether that is meant is asked first: a disk that is much larger is often the wrong one."""
+    """Unequal sizes need a confirmation, because a much larger disk is often the wrong disk."""
     looks = {A: kit.seen(A, 32 << 20), B: kit.seen(B, 20 << 20)}
     with pytest.raises(RequestError, match=rf"largest drive \({A}\) exceeds .* more than 1%"):
         create(args(), looks)
@@ -167,7 +167,7 @@ def test_devices_that_cannot_be_taken() -> None:
 
 
 def test_who_says_yes_has_seen_all_that_would_be_lost() -> None:
-    """`yes` to one doubt, or --force, overrules all of them."""
+    """One confirmation or `--force` overrides all warnings, so the refusal must list them all."""
     swap = Look(A, (1, 8), 32 << 20, foreign="swap space")
     looks = {A: swap, B: Look(B, (1, 9), 16 << 20, foreign="an xfs file system")}
     told = refused(args(), looks).removeprefix("cannot create data: ").split("; ")
@@ -196,7 +196,7 @@ def test_a_name_that_is_taken() -> None:
         creation.create(args(), kit.looks(A, B), (kit.mirror(),), 7)
 
 
-# --- arrays and members --------------------------------------------------------------------------
+# --- requests about existing arrays, members and nodes -----------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -361,7 +361,7 @@ def test_nodes() -> None:
 
 @pytest.mark.parametrize("new", ["0", "f"])
 def test_of_two_nodes_of_one_name_the_one_that_is_there_is_meant(new: str) -> None:
-    """A host was replaced: its former node is remembered, whichever sorts first."""
+    """A host was replaced, so its name has two node UUIDs. Their sort order must not matter."""
     names = {**dict(kit.view().names), NodeId(new): "n1"}
     there = {kit.NODES[0], kit.NODES[2], NodeId(new)}
     wish = build.admit(NodeArgs("p", "n1"), kit.CLUSTER, names, there)
@@ -421,7 +421,7 @@ def test_grow() -> None:
 
 @pytest.mark.parametrize("degraded", [False, True])
 def test_growing_goes_on_where_it_was_cut_short(degraded: bool) -> None:
-    """Asked again after any of its changes, it asks for the others, whoever asks."""
+    """A repeated request yields only the remaining changes, even without its proposal history."""
     state, devices = kit.mirror(), ("/dev/c", "/dev/d", "/dev/e")
     if degraded:
         gone = disks.device(0)
@@ -447,7 +447,7 @@ def test_actions() -> None:
     assert asked(ActionWord.IDLE) == Wish(StopLooking(kit.ARRAY))
 
 
-# --- nonsense ------------------------------------------------------------------------------------
+# --- random arguments --------------------------------------------------------------------------
 
 NUMBERS = st.one_of(st.integers(-3, 64), st.integers(-(1 << 64), 1 << 64), st.just(1 << 20))
 TEXTS = st.one_of(st.sampled_from(["missing", "data", A, B, C, "", "failed"]), st.text(max_size=40))

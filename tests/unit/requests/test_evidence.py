@@ -1,4 +1,4 @@
-"""Health from samples: requests, reads of members, latencies, and single points of failure."""
+"""Health findings from request counts, member probes, latencies and missing redundancy."""
 
 from dataclasses import replace
 
@@ -29,7 +29,7 @@ class Node:
         self.evidence, self.now_ms, self.runs = ArrayEvidence(), 0, runs
 
     def after(self, ms, *, unread=(), back=(), refuses="", **counts):
-        """The causes after one more sample."""
+        """Take a sample `ms` later, and return the causes of the resulting waits."""
         self.now_ms += ms
         probes = {device: Probe("gone" * (device in unread)) for device in (A, B)}
         activity = Activity(RequestCounts(**counts), {A: IoCounters(), B: IoCounters()}, refuses)
@@ -69,7 +69,7 @@ def test_a_member_counts_as_unread_from_the_second_miss_to_the_next_read(runs, u
     node = Node(runs)
     assert node.after(1000, unread=unread) == []
     assert node.after(1000, unread=unread) == causes
-    assert bool(node.waits[0].cures) == (len(unread) == 1)  # nobody can fail a last copy
+    assert bool(node.waits[0].cures) == (len(unread) == 1)  # `--fail` is no cure for a last copy
     assert node.after(1000) == []
 
 
@@ -85,11 +85,11 @@ def test_a_last_copy_that_is_back_needs_a_restart():
     ("usual", "now", "slow"),
     [
         ((0.3, 0.3), (40, 0.4), [A]),
-        ((0.3, 0.3), (5, 0.3), []),  # too little to matter
-        ((0.3, 0.3), (60, 40), []),  # load
-        ((30, 0.3), (35, 0.3), []),  # a far site
-        ((30, 1), (150, 4), []),  # a far site under load
-        ((30, 0.3), (30, 25), [B]),  # the near one, although it is still the faster
+        ((0.3, 0.3), (5, 0.3), []),  # the latency is too low to matter
+        ((0.3, 0.3), (60, 40), []),  # load slows both members
+        ((30, 0.3), (35, 0.3), []),  # A is at a distant site and always slower
+        ((30, 1), (150, 4), []),  # A is at a distant site, and both members are under load
+        ((30, 0.3), (30, 25), [B]),  # B has slowed down, although it is still faster than A
     ],
 )
 def test_slow_is_against_the_past_and_the_mirror(usual, now, slow):

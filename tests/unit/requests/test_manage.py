@@ -1,4 +1,4 @@
-"""Several changes of members in one request, and what is on devices that a request names."""
+"""Requests with several member changes, and checks of the data on the named devices."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -42,7 +42,7 @@ class Devices:
 
 
 async def test_what_the_cluster_has_is_not_adopted() -> None:
-    """No word of --force, which is for members of a cluster that is no more."""
+    """The refusal must not suggest `--force`, which is for members of a cluster that is gone."""
 
     class Members(Devices):
         async def look(self, paths: Iterable[str]) -> dict[str, Look]:
@@ -95,13 +95,13 @@ async def test_a_mistake_in_the_last_step_is_found_before_the_first_is_made() ->
 
 
 async def test_the_first_step_that_is_refused_is_told_not_what_follows_from_it() -> None:
-    """--fail of the last copy, --remove, --add: "it is a member already" would be no reason."""
+    """The second `--fail` is refused. Errors of the later steps would hide that cause."""
     with pytest.raises(RequestError, match=f"cannot set {B} faulty: it has the last copy"):
         await manage(("fail", A), ("fail", B), ("remove", B), ("add", "/no"))
 
 
 async def test_force_is_asked_for_with_all_that_it_would_overrule() -> None:
-    """Who repeats the command with --force has seen what each new member seems to hold."""
+    """The user must see the contents of every new member before repeating with `--force`."""
 
     class Used(Devices):
         async def look(self, paths: Iterable[str]) -> dict[str, Look]:

@@ -1,4 +1,4 @@
-"""A node's view as the answers of the control socket."""
+"""Turning a node's view into replies of the control socket."""
 
 from dataclasses import replace
 
@@ -60,7 +60,7 @@ def test_the_cluster_as_its_writer_sees_it() -> None:
     roles = [NodeRole.WRITER, NodeRole.VOTER, NodeRole.VOTER, NodeRole.SPECTATOR]
     assert [n.role for n in seen.nodes] == roles
     assert seen.nodes[1].links[0].up
-    assert [n.alive for n in seen.nodes] == [True, True, True, False]  # eye was never seen
+    assert [n.alive for n in seen.nodes] == [True, True, True, False]  # "eye" never connected
     assert build(ClusterStatus, plain(seen), "status") == seen
 
 
@@ -222,7 +222,7 @@ def test_speeds_begin_anew_with_each_pass() -> None:
 
 
 class Devices:
-    """Two devices, one of them gone now."""
+    """A fake device registry with two members, of which `/dev/b` has disappeared."""
 
     paths = {disks.device(0): "/dev/a", disks.device(1): "/dev/b"}  # noqa: RUF012 - read only
     former_paths: dict[object, str] = {}  # noqa: RUF012

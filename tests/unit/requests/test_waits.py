@@ -1,4 +1,4 @@
-"""Since when something waits."""
+"""Tracking how long each wait has lasted."""
 
 from mdcluster.control.arrays import Waiting
 from mdcluster.requests.waits import Waits
