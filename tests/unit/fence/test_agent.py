@@ -1,4 +1,4 @@
-"""Fence agents: real scripts that work, fail, hang, write without end or ignore signals."""
+"""Fence agents, tested with scripts that work, fail, hang, flood the output or ignore signals."""
 
 import os
 import select
@@ -34,7 +34,7 @@ class Clock:
 
 @pytest.fixture
 def script(tmp_path: Path) -> Script:
-    """A fence agent: a shell script that finds its options in $options, the action in $action."""
+    """Return a factory for agent scripts, which can read `$options` and `$action`."""
 
     def make(text: str) -> Path:
         path = tmp_path / "fence_test"
@@ -96,13 +96,13 @@ async def test_what_a_host_sent_is_waited_for_and_nothing_is_done_twice(
     clock.now_ms += SETTLE_MS - 1
     assert "c is off; 1 ms more" in await why(provider)
     clock.now_ms += 1
-    # It may well have been switched on again meanwhile.
+    # The fence is confirmed even if the host has booted again in the meantime.
     assert isinstance(await provider.fence(ask(succeeded_ms=1)), Confirmed)
     assert ran(tmp_path) == ["off", "status"]
 
 
 async def test_an_agent_that_was_wrong_is_asked_again(script: Script, tmp_path: Path) -> None:
-    """The host was heard after it had been called off: next time it is silent that is no proof."""
+    """The host answered after the agent reported it off, so that report proves nothing now."""
     clock = Clock()
     provider = fence(script(OFF), clock)
     assert isinstance(await provider.fence(ask()), Confirmed)
@@ -222,7 +222,7 @@ async def test_no_descriptor_is_lost(script: Script) -> None:
 
 
 async def test_where_the_agent_fails_the_watchdog_follows(script: Script) -> None:
-    """Each is asked in order; both say what they wait for."""
+    """The chain tries the providers in order, and reports the reason why each is waiting."""
     clock, timing = Clock(), Timing(watchdog_ms=10_000)
     fence_ms = timing.watchdog_fence_ms
     assert fence_ms is not None
@@ -239,7 +239,7 @@ async def test_where_the_agent_fails_the_watchdog_follows(script: Script) -> Non
 
 
 def _assert_gone(pid: int) -> None:
-    """It has ended, or does so right now."""
+    """Assert that the process has ended, or ends within 5 seconds."""
     try:
         fd = os.pidfd_open(pid)
     except ProcessLookupError:
@@ -249,7 +249,7 @@ def _assert_gone(pid: int) -> None:
 
 
 async def test_a_host_whose_daemon_may_be_restarted_is_left_on(script: Script) -> None:
-    """A rolling upgrade would switch off one host after the other."""
+    """Otherwise a rolling upgrade would power off one host after the other."""
     clock = Clock()
     fence = AgentFence(agent(script(OFF)), 0, clock)
     ended = replace(ask(), heard_ms=clock.now_ms, closed=True)

@@ -1,4 +1,4 @@
-"""From settings to providers, and what people are told of them."""
+"""Building fence providers from the settings, and describing them to the administrator."""
 
 from pathlib import Path
 
@@ -71,7 +71,7 @@ def test_people_are_told_how_a_silent_node_is_fenced() -> None:
 def test_systemd_may_keep_a_host_alive_that_others_take_for_dead(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reboot: str, sleep: str, cures: list[str]
 ) -> None:
-    """By default it feeds the watchdog of one that reboots, and lets it sleep."""
+    """By default, systemd feeds the watchdog during a reboot and allows the host to suspend."""
     systemctl = tmp_path / "systemctl"
     systemctl.write_text(
         f"#!/bin/sh\ncase $* in *sleep.target) echo {sleep} ;; *) echo {reboot} ;; esac\n"

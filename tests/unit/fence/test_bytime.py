@@ -1,4 +1,4 @@
-"""Providers that go by time: not a millisecond too early, and they say how long they wait."""
+"""Fence providers that rely on elapsed time: they never confirm early, and report the time left."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What `mdclusterd --check` says of corosync and the DLM."""
+"""The warnings of `mdclusterd --check` about corosync and the DLM."""
 
 import re
 from pathlib import Path

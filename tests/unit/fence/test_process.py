@@ -1,4 +1,4 @@
-"""Fencing by the lock of a process: only what is certain is confirmed."""
+"""Fencing by a process's lock file, which confirms only when the process has certainly ended."""
 
 import asyncio
 import os
@@ -43,7 +43,7 @@ def test_a_life_that_holds_its_lock_is_not_over(tmp_path: Path) -> None:
 
 
 def test_no_other_user_can_hold_the_lock(tmp_path: Path) -> None:
-    """To read a file is enough for flock(2): the daemon would not start again."""
+    """Read access suffices for flock(2), so any reader could keep the daemon from starting."""
     lock = ProcessLock.hold(tmp_path, life("one"))
     assert lock.path.stat().st_mode & 0o077 == 0
     lock.release()

@@ -1,4 +1,4 @@
-"""Debian's fence agents: their metadata, and fence_dummy on a status file of the test."""
+"""Debian's fence agents: their metadata, and `fence_dummy` with a temporary status file."""
 
 import asyncio
 import os
@@ -150,7 +150,7 @@ async def test_a_hanging_agent_does_not_delay_the_watchdog(tmp_path):
 
 
 async def test_agents_do_not_inherit_the_scheduling_policy(monkeypatch):
-    """SCHED_BATCH stands in for SCHED_RR, which needs privileges."""
+    """`SCHED_BATCH` stands in for `SCHED_RR`, which needs privileges."""
     monkeypatch.setattr(os, "SCHED_RR", os.SCHED_BATCH)
     os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
     try:

@@ -1,4 +1,4 @@
-"""Registration and preemption on a model of a LUN; tests/vm/test_reservations.py has a real one."""
+"""Key registration and preemption on a fake LUN. `tests/vm/test_reservations.py` has a real LUN."""
 
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -21,18 +21,18 @@ SILENT = Fence(Life("b", "1"), "b", 0, NEVER)
 
 @dataclass
 class Disk:
-    keys: dict = field(default_factory=dict)  # by initiator port: the host's name, and a number
+    keys: dict = field(default_factory=dict)  # initiator (host name plus port) -> registered key
     reserved: bool = False
     broken: bool = False
-    ports: tuple = ("",)  # each host's paths
+    ports: tuple = ("",)  # one port name for each path from a host to the disk
     dead_ports: tuple = ()
-    one_holder: bool = False  # as Linux's NVMe target: no second host may reserve
+    one_holder: bool = False  # only one host may reserve, as with Linux's NVMe target
     no_preempt: bool = False
     before_register: object = None
     can_abort: bool = True
     aborts: int = 0
     refuses_abort: bool = False
-    shared_registration: bool = False  # among the paths of a host
+    shared_registration: bool = False  # whether all paths of a host share one registration
     rescans: tuple = ()
 
 
@@ -200,7 +200,7 @@ async def test_a_key_that_was_never_registered_aborts_nothing(san, disk):
     [(True, None, True), (False, None, False), (False, True, True), (True, False, False)],
 )
 async def test_what_is_not_aborted_is_waited_for(san, can_abort, setting, aborts):
-    """The time counts from the preemption, however old the reservation is."""
+    """The wait for writes in flight starts at the preemption, however old the reservation is."""
     san.disks[san.d1].can_abort, now_ms = can_abort, boottime_ms() + 10 * Timing().landed_ms
     fence = san.fence(clock=lambda: now_ms, abort=setting)
     said = await fence.fence(SILENT)
@@ -243,7 +243,7 @@ async def test_a_reboot_does_not_restart_the_wait_unless_the_keys_were_lost(san,
 @pytest.mark.parametrize("deferred", [False, True])
 @pytest.mark.parametrize("lookups", [1, 2])
 async def test_an_attempt_that_outlasts_a_reboot_spares_the_new_boot(san, deferred, lookups):
-    """The host returns while the member is looked for: for its check, or for the preemption."""
+    """The host reboots during the device lookup for either the check or the preemption."""
     found, returned = [], []
 
     async def find(device):

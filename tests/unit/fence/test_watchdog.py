@@ -1,4 +1,4 @@
-"""The watchdog: fed under a lease only, opened late, stopped only when nothing can go wrong."""
+"""Opening, feeding and stopping the watchdog. It is fed only while the core permits that."""
 
 import asyncio
 import errno
@@ -25,7 +25,7 @@ class Clock:
 
 
 class FakeDevice:
-    """Writes down what happens to it, and when."""
+    """A watchdog device that logs each open, feed and close."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
@@ -56,7 +56,7 @@ class FakeDevice:
         await asyncio.wait_for(self.fed.wait(), 5)
 
     async def no_feed(self, ticks: int = 5) -> None:
-        """As many ticks pass; their timers are those of the loop."""
+        """Wait for `ticks` feed intervals of the event loop, and assert that nothing was logged."""
         before = list(self.log)
         for _ in range(ticks):
             done = asyncio.Event()
@@ -84,7 +84,7 @@ async def test_it_is_opened_at_the_first_permission_and_fed(
     watchdog: Watchdog, device: FakeDevice
 ) -> None:
     watchdog.allow(0)
-    watchdog.allow(1000)  # over at this very millisecond
+    watchdog.allow(1000)  # the permission expires at the current time
     await device.no_feed()
     assert device.log == []
     watchdog.allow(1001)
@@ -113,7 +113,7 @@ async def test_it_is_fed_at_once_when_the_lease_comes_back(
     watchdog.allow(1500)
     clock.now_ms = 1700
     await device.no_feed()
-    watchdog.allow(1690)  # too late: nothing
+    watchdog.allow(1690)  # an expired permission has no effect
     assert "feed 1700" not in device.log
     watchdog.allow(2000)
     assert device.log[-1] == "feed 1700"
@@ -170,7 +170,7 @@ def test_a_device_that_is_not_there_is_told(tmp_path: Path) -> None:
         wd.watchdog_of(tmp_path, Timing(watchdog_ms=10_000))
 
 
-# --- the device -------------------------------------------------------------------------------
+# --- the watchdog device's ioctls --------------------------------------------------------------
 
 GOOD = wd.WDIOF_SETTIMEOUT | wd.WDIOF_MAGICCLOSE | wd.WDIOF_KEEPALIVEPING
 
@@ -178,7 +178,7 @@ GOOD = wd.WDIOF_SETTIMEOUT | wd.WDIOF_MAGICCLOSE | wd.WDIOF_KEEPALIVEPING
 def kernel(
     asked: list[int], options: int = GOOD, timeout_s: int | None = None
 ) -> Callable[[int, int, bytes], bytes]:
-    """The ioctls of a watchdog driver; timeout_s: the only one it knows."""
+    """Return a fake watchdog `ioctl`. If `timeout_s` is given, the timeout cannot be changed."""
     state = {"timeout_s": timeout_s if timeout_s is not None else 60}
 
     def ioctl(fd: int, request: int, argument: bytes) -> bytes:
@@ -256,7 +256,7 @@ def test_what_is_no_watchdog_is_refused(tmp_path: Path) -> None:
 
 
 def test_the_numbers_are_those_of_the_kernel() -> None:
-    """_IOC of asm-generic/ioctl.h: direction, size, type, number."""
+    """`ioc` follows `_IOC` in asm-generic/ioctl.h, which packs direction, size, type and number."""
 
     def ioc(direction: int, number: int, size: int) -> int:
         return direction << 30 | size << 16 | ord("W") << 8 | number
@@ -268,7 +268,7 @@ def test_the_numbers_are_those_of_the_kernel() -> None:
 
 
 def test_a_killed_feeder_leaves_nothing_behind(tmp_path: Path) -> None:
-    """The descriptor is not inherited by what the daemon starts: its end is the close."""
+    """Child processes must not inherit the descriptor, so the daemon's exit closes the device."""
     device = opened(tmp_path, kernel([]))
     (fd,) = [int(x) for x in os.listdir("/proc/self/fd") if _is(int(x), tmp_path / "watchdog")]
     assert not os.get_inheritable(fd)
