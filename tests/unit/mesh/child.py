@@ -1,6 +1,7 @@
-"""A mesh in a process of its own, to be killed: ``child.py NUMBER BOOT_COUNT PEER_PORT``.
+"""A mesh in a separate process, for tests that kill or freeze a peer.
 
-Prints its port, then sends back everything it receives until its standard input ends.
+Usage: `child.py NUMBER BOOT_COUNT PEER_NUMBER PEER_PORT`. The process prints its port, then echoes
+every payload until its standard input ends.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Meshes on loopback that write down what happens to them."""
+"""Test meshes on loopback that record their callbacks and log lines."""
 
 import asyncio
 import contextlib
@@ -43,7 +43,7 @@ def hello(number: int, **changes: Any) -> Hello:
 
 
 async def eventually(condition: Callable[[], Any], what: str = "") -> None:
-    """Wait until a condition holds, which no callback announces; fail after a bounded time."""
+    """Poll until `condition` is true, and fail the test after `WAIT_S` seconds."""
     try:
         async with asyncio.timeout(WAIT_S):
             while not condition():  # noqa: ASYNC110 - kernel tables announce nothing
@@ -53,7 +53,7 @@ async def eventually(condition: Callable[[], Any], what: str = "") -> None:
 
 
 class Lines(logging.Handler):
-    """Keeps what is logged."""
+    """A log handler that collects the messages in `lines`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -64,7 +64,7 @@ class Lines(logging.Handler):
 
 
 class Node:
-    """A mesh and what it reported."""
+    """A mesh, with a record of its connection events, payloads and log lines."""
 
     def __init__(
         self,
@@ -127,7 +127,7 @@ class Node:
 
 
 class Lab:
-    """Starts nodes, introduces them to each other, and stops what is left at the end."""
+    """A set of test nodes, which are all stopped at the end of the test."""
 
     def __init__(self) -> None:
         self.nodes: list[Node] = []
@@ -149,7 +149,7 @@ class Lab:
         return node
 
     async def meet(self, *nodes: Node) -> None:
-        """Everybody gets everybody's line; wait until all see all."""
+        """Configure the nodes as each other's peers, and wait until all are connected."""
         introduce(*nodes)
         await self.all_up(*nodes)
 
@@ -178,9 +178,9 @@ async def laboratory() -> AsyncIterator[Lab]:
 
 
 def established(*nodes: Node) -> int:
-    """TCP connections to the nodes' addresses that the kernel holds as established.
+    """Count the established TCP connections to the nodes' listening addresses.
 
-    The port alone is not enough: another process may use the same one on another loopback address.
+    Addresses are compared too, since another process may use the port on another loopback address.
     """
     ends = {_proc_address(*address) for node in nodes for address in node.mesh.addresses}
     count = 0
@@ -192,6 +192,6 @@ def established(*nodes: Node) -> int:
 
 
 def _proc_address(host: str, port: int) -> str:
-    """As /proc/net/tcp prints it: 32-bit words in host byte order."""
+    """Format an address as `/proc/net/tcp` does, in 32-bit words of host byte order."""
     words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
     return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"

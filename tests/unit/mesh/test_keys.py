@@ -1,4 +1,4 @@
-"""CURVE in the mesh: admission by key, key changes on live links, round-trip times."""
+"""CURVE keys in the mesh: admission and key changes on live links. Also round-trip times."""
 
 import logging
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Meshes on loopback: one connection per pair, loss and return, two links, reload, stop."""
+"""Meshes on loopback: connecting, reconnecting, redundant links, reloading and stopping."""
 
 import asyncio
 import dataclasses
@@ -26,7 +26,7 @@ from tests.unit.mesh.kit import (
 
 
 def cut(node: Node, link: int) -> None:
-    """Break the TCP connection of one of the node's links, as a network would."""
+    """Break the TCP connection of one of the node's links at both ends."""
     (peer,) = node.mesh.roster.peers.values()
     session = peer.links[link].session
     assert session is not None
@@ -77,7 +77,7 @@ async def test_send_never_blocks_and_is_bounded() -> None:
         await lab.meet(a, b)
         payload = b"x" * 4096
         taken = 0
-        while a.mesh.send(b.me.node, payload):  # nobody reads: the loop does not turn
+        while a.mesh.send(b.me.node, payload):  # b cannot read, because the event loop is blocked
             taken += 1
             assert taken < 100_000
         await eventually(lambda: len(b.inbox) == taken)
@@ -96,7 +96,7 @@ async def test_a_restarted_node_comes_back_both_ways() -> None:
 
 
 async def restart(lab: Lab, old: Node, *others: Node) -> Node:
-    """Stop a node and start it again on the same port, as its next boot."""
+    """Stop a node, and start it again on the same ports with a higher boot count."""
     await old.mesh.stop()
     await lab.all_up(*others)
     assert all(n.downs[-1] == (old.me.node, "the connection has closed") for n in others)
@@ -139,7 +139,7 @@ async def test_two_links_and_one_cut() -> None:
         first, second = a.mesh.links()
         assert first.local.startswith("127.0.0.1:")
         assert second.local.startswith("127.0.0.2:")
-        # Number i goes to number i alone: close b's first port for good.
+        # Link 0 never uses the second address, so it stays down while a may not redial.
         a.mesh.roster.peers["n2"].may_dial.clear()
         cut(a, 0)
         await eventually(lambda: a.states()[0] is not LinkState.UP is not b.states()[0])
@@ -158,7 +158,7 @@ async def test_two_links_and_one_cut() -> None:
 
 
 async def test_a_link_that_brings_nothing_back_gives_way_to_the_next() -> None:
-    """A cut cable ends no connection for seconds: the node would be fenced meanwhile."""
+    """TCP needs seconds to notice a cut cable, and the node would be fenced in that time."""
     hosts = ("127.0.0.1", "127.0.0.2")
     async with laboratory() as lab:
         a, b = await lab.node(1, hosts=hosts), await lab.node(2, hosts=hosts)
@@ -167,7 +167,7 @@ async def test_a_link_that_brings_nothing_back_gives_way_to_the_next() -> None:
         await exchanged(a, b)
         for node in (a, b):
             (peer,) = node.mesh.roster.peers.values()
-            vars(peer.links[0].session)["send"] = lambda _frame: True  # and it never arrives
+            vars(peer.links[0].session)["send"] = lambda _frame: True  # drop frames silently
         await exchanged(a, b)
         assert not a.downs
         assert not b.downs
@@ -175,7 +175,7 @@ async def test_a_link_that_brings_nothing_back_gives_way_to_the_next() -> None:
 
 
 async def exchanged(a: Node, b: Node) -> None:
-    """What a says again and again is heard and answered."""
+    """Send from `a` until `b` receives a payload, then wait for the reply to reach `a`."""
     a.inbox.clear()
     b.inbox.clear()
     async with asyncio.timeout(WAIT_S):
@@ -204,7 +204,7 @@ async def test_ipv6_and_names() -> None:
         await lab.all_up(a, b)
         await eventually(lambda: a.states() == b.states() == [LinkState.UP] * 2)
         assert a.mesh.links()[0].remote == f"[::1]:{b.ports[0]}"
-        await eventually(lambda: established(a, b) == 2)  # whoever dialled in vain has closed
+        await eventually(lambda: established(a, b) == 2)  # all surplus connections have closed
 
 
 async def test_an_unknown_name_is_said_once_and_disturbs_nobody() -> None:
@@ -256,21 +256,21 @@ async def test_reload_before_start_and_after_stop() -> None:
 async def test_a_peer_that_is_not_there_is_dialled_with_backoff() -> None:
     async with laboratory() as lab:
         a = await lab.node(1)
-        port = 1  # nobody listens: the kernel refuses at once
+        port = 1  # no process listens here, so the kernel refuses at once
         a.mesh.reload([Line("n2", (("127.0.0.1", port),))])
         attempts = 0
         dial = a.mesh.context.socket
 
         def count(kind: int) -> object:
             nonlocal attempts
-            attempts += kind == zmq.DEALER  # not the socket that watches it
+            attempts += kind == zmq.DEALER  # monitor sockets do not count as attempts
             return dial(kind)
 
         a.mesh.context.socket = count  # type: ignore[method-assign, assignment]
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         await eventually(lambda: attempts >= 4)
-        # Pauses of at least 25 ms and half of 100, 200, 200 ms lie between them.
+        # The three pauses each last 25 ms or more, plus at least half of 100, 200 and 200 ms.
         assert loop.time() - start_s > 0.3
         assert a.states() == [LinkState.DIALLING]
         assert a.mesh.refusals == {}
@@ -310,7 +310,7 @@ async def test_a_host_without_its_second_network_card_uses_the_first() -> None:
 async def test_who_connects_in_the_moment_of_the_start_is_seen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It would wait for an answer to its HELLO for five seconds."""
+    """If the mesh missed the connection, the peer would wait five seconds for a reply to HELLO."""
     bind, strangers = zmq.Socket.bind, []
 
     def bind_and_connect(sock: zmq.Socket[bytes], address: str) -> object:
@@ -383,7 +383,7 @@ async def test_resolve() -> None:
 async def test_the_loopback_is_no_address_for_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """127.0.1.1 is what Debian's installer gives the host's own name in /etc/hosts."""
+    """Debian's installer maps the host's own name to 127.0.1.1 in `/etc/hosts`."""
     known = {"alpha": "127.0.1.1", "beta": "192.0.2.2", "second": "127.0.1.1"}
 
     def getaddrinfo(host: str, *_: object, **__: object) -> list[tuple[object, ...]]:

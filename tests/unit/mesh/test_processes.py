@@ -1,4 +1,4 @@
-"""A peer in another process: killed, frozen, and back."""
+"""A peer in another process that is killed or frozen, and then returns."""
 
 import asyncio
 import contextlib
@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 async def child(
     number: int, boot_count: int, peer: Node
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Node ``number`` in its own process, introduced to ``peer`` and up."""
+    """Run node `number` in a child process, and yield the process once `peer` is connected."""
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         "-m",
@@ -57,7 +57,7 @@ async def test_killed_and_back(number: int) -> None:
             await echoed(a, b"first life")
             process.kill()
             await eventually(lambda: a.downs, "the end of the process is noticed")
-        async with child(number, 1, a) as process:  # the same boot
+        async with child(number, 1, a) as process:  # a restart with the same boot count
             await echoed(a, b"second life")
             assert process.stdin is not None
             process.stdin.close()

@@ -1,6 +1,6 @@
-"""Strangers, garbage, wrong configuration, two of one identity: refused, counted, said once.
+"""Refusal of unknown peers, malformed frames, mismatched settings and duplicate identities.
 
-Each test has two good nodes that must not notice.
+Every refusal is counted, but a repeated refusal is logged only once.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from tests.unit.mesh.kit import (
 
 @contextlib.asynccontextmanager
 async def good_pair() -> AsyncIterator[tuple[Lab, Node, Node]]:
-    """Two nodes that are up, and must be so, undisturbed, at the end."""
+    """Yield two connected nodes, and assert afterwards that the test did not disturb them."""
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
         await lab.meet(a, b)
@@ -46,7 +46,7 @@ async def good_pair() -> AsyncIterator[tuple[Lab, Node, Node]]:
 
 @contextlib.contextmanager
 def dealer(node: Node) -> Iterator[zmq.Socket[bytes]]:
-    """A stranger that speaks ZeroMQ."""
+    """Yield a bare ZeroMQ socket that is connected to the node's listener."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     sock = context.socket(zmq.DEALER)
     sock.setsockopt(zmq.LINGER, 0)
@@ -70,7 +70,7 @@ async def test_raw_tcp_garbage(data: bytes) -> None:
             before = sum(b.mesh.refusals.values())
             _, writer = await asyncio.open_connection("127.0.0.1", b.ports[0])
             writer.write(data)
-            with contextlib.suppress(ConnectionError):  # refused already
+            with contextlib.suppress(ConnectionError):  # the mesh may have hung up already
                 await writer.drain()
             if data:
                 writer.close()
@@ -80,7 +80,7 @@ async def test_raw_tcp_garbage(data: bytes) -> None:
                 await writer.wait_closed()
         # A run of 0xff is a valid greeting, with a security mechanism other than ours.
         assert set(b.mesh.refusals) <= {"not-zeromq", "no-hello", "garbage", "plain-text"}
-        # Of a connection that has gone before it was looked at nobody can say where it came from.
+        # The source address is unknown if a connection closes before the mesh inspects it.
         told = re.compile(r"^(127\.0\.0\.1|unknown host): refused \(([a-z-]+)\)")
         found = [told.match(line) for line in b.warnings("refused")]
         assert {match and match[2] for match in found} == set(b.mesh.refusals)
@@ -176,10 +176,10 @@ async def test_mismatch_is_refused_on_both_sides(
         await eventually(
             lambda: b.count(reason) >= 3 and sum(c.mesh.refusals.values()) >= 3, "refused by both"
         )
-        # Whoever is refused one way gives up in the middle of its handshake the other way.
+        # A node that is refused in one direction aborts its handshake in the other direction.
         assert set(b.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
         assert set(c.mesh.refusals) <= {reason, "by-peer", "not-zeromq"}
-        assert len(b.warnings(f"refused ({reason})")) <= 2  # by name and, as a stranger, by address
+        assert len(b.warnings(f"refused ({reason})")) <= 2  # once by name and once by address
         assert any(text in line for line in b.heard.lines)
         assert any(text in line for line in c.heard.lines)
         assert b.mesh.links()[1].refusal
@@ -197,7 +197,7 @@ async def test_voters_do_not_matter_once_one_is_formed() -> None:
 
 
 async def test_two_clusters_formed_apart_do_not_become_one() -> None:
-    """The one with the higher term would stop the arrays of the other."""
+    """The cluster with the higher term would stop the other cluster's arrays."""
     async with laboratory() as lab:
         a = await lab.node(hello(1, formed=uuid_of(90)))
         b = await lab.node(hello(2, formed=uuid_of(91)))
@@ -279,7 +279,7 @@ async def test_our_own_address_as_a_peer() -> None:
 
 @pytest.mark.parametrize("number", [1, 9], ids=["smaller", "larger"])
 async def test_the_same_identity_twice(number: int) -> None:
-    """A copied state directory: the one that is up stays, the second is refused."""
+    """A state directory was copied. The connected node stays, and its clone is refused."""
     async with laboratory() as lab:
         b = await lab.node(5)
         first = await lab.node(number)
@@ -301,7 +301,7 @@ async def test_a_later_start_replaces_the_earlier(number: int) -> None:
         await lab.meet(b, first)
         second = await lab.node(hello(number, boot_count=2), ports=())
         second.mesh.reload([b.line])
-        if number > 5:  # b dials: it has to find the new one at the address of the line
+        if number > 5:  # b is the dialler, so it needs the restarted node's new address
             await first.mesh.stop()
             b.mesh.reload([second.line])
         await eventually(lambda: second.sees(b) and b.sees(second) and b.ups[-1].boot_count == 2)
@@ -380,7 +380,7 @@ def test_hello_frame_round_trip_and_limits() -> None:
 
 
 async def test_frames_of_any_kind_are_refused_or_dropped() -> None:
-    """Frames near to valid ones, before and after HELLO."""
+    """Each frame is a valid frame that has been corrupted or truncated at random."""
     rng = random.Random(20)
     async with good_pair() as (_, a, b):
         valid = [
@@ -420,7 +420,7 @@ async def test_nothing_is_delivered_before_ready() -> None:
 
 
 async def test_a_connection_lost_on_one_side_only_is_replaced() -> None:
-    """The dialler made a new connection; the listener still holds the old one for live."""
+    """The dialler has reconnected, while the listener still considers the old connection alive."""
     async with laboratory() as lab:
         a, b = await lab.node(1), await lab.node(2)
         await lab.meet(a, b)

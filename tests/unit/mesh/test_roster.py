@@ -1,4 +1,4 @@
-"""Who is let in, by what is known of identities: no socket needed."""
+"""The roster's rules for admitting peers by their identity, tested without sockets."""
 
 import time
 
@@ -12,7 +12,7 @@ from tests.unit.mesh.kit import hello, uuid_of
 
 
 def test_a_copy_of_a_voter_is_not_let_in_under_another_name() -> None:
-    """While the original is away nothing else tells them apart; a host that was renamed is it."""
+    """Only the name reveals a clone of an absent node. A rename drops the old name and passes."""
     owners = {uuid_of(2): "n2"}
     known = Roster(Greeting(hello(1), 1), lambda node: owners.get(node, ""))
     copy = Greeting(hello(2, name="n3"), 7)
@@ -27,7 +27,7 @@ def test_a_copy_of_a_voter_is_not_let_in_under_another_name() -> None:
 
 
 def test_a_peer_whose_line_has_changed_is_dialled_anew() -> None:
-    """What was dialled before clusterips was read again would be up for nobody."""
+    """A connection dialled before a reload of clusterips belongs to a peer record that is gone."""
     known = Roster(Greeting(hello(1), 1), lambda _node: "")
     before, now = (Peer(Line("n2", (("127.0.0.1", port),)), 1) for port in (1, 2))
     known.peers["n2"] = now
@@ -37,7 +37,7 @@ def test_a_peer_whose_line_has_changed_is_dialled_anew() -> None:
 
 
 def test_a_refusal_is_told_as_long_as_it_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A host that was refused and then switched off is not refused any more."""
+    """The status must stop showing the refusal of a host that has since been switched off."""
     now_s = [1000.0]
     monkeypatch.setattr(time, "monotonic", lambda: now_s[0])
     (link,) = Peer(Line("b", (("10.0.0.2", 1),)), 1).links
