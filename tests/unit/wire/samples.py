@@ -1,4 +1,4 @@
-"""Dataclasses that use every type hint the codec knows."""
+"""Sample dataclasses that use every type hint that the codec supports."""
 
 import enum
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The codec: round trips, every refusal with its path, and fuzz."""
+"""The codec: round trips, errors that name the offending field, and fuzzing."""
 
 import dataclasses
 import timeit
@@ -60,7 +60,7 @@ def test_round_trip_is_exact(message: object) -> None:
 
 
 def accepted_or_refused(data: bytes) -> None:
-    """The only two outcomes; what is accepted is canonical."""
+    """Assert that `data` is refused with a short error, or is the canonical form of its value."""
     try:
         obj = CODEC.decode(data)
     except WireError as refused:
@@ -107,12 +107,12 @@ def test_right_names_with_any_fields(name: str, fields: list[Any]) -> None:
 
 
 def changed(obj: Any, **fields: Any) -> Any:
-    """A copy with fields of any type."""
+    """Return a copy of `obj` with `fields` replaced, bypassing static type checks."""
     return dataclasses.replace(obj, **fields)
 
 
 def replaced(*path_and_value: Any) -> bytes:
-    """REPLICATE with the plain value at a path of indices replaced."""
+    """Encode `REPLICATE` with one item replaced. The arguments are its indices, then its value."""
     *path, value = path_and_value
     raw = raw_of(REPLICATE)
     spot = raw
@@ -268,7 +268,7 @@ def test_a_name_twice_is_refused() -> None:
 
 
 def test_small_messages_are_cheap() -> None:
-    """A bound far above the target (20 us), to catch a change of order only."""
+    """The limit is ten times the target of 20 us, so only a gross slowdown fails the test."""
     data = CODEC.encode(HEARTBEAT)
     seconds = min(timeit.repeat(lambda: CODEC.decode(data), number=200, repeat=5)) / 200
     assert seconds < 200e-6

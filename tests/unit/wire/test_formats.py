@@ -27,11 +27,11 @@ JOURNALS = {
     5: "41b299308590",
     6: "5a1d147cf43e",
 }
-"""Each number with the fingerprint of its classes. What has been released stays as it is."""
+"""The fingerprint of the classes at each feature level. A released level must never change."""
 
 
 def fingerprint(roots: Iterable[type], level: int = 2) -> str:
-    """Of these classes and all within them: names, fields in order, types, values of enums."""
+    """Hash the names, ordered fields, types and enum values of `roots` and all nested classes."""
     lines: dict[type, str] = {}
 
     def known(hints):
@@ -44,7 +44,7 @@ def fingerprint(roots: Iterable[type], level: int = 2) -> str:
             kind = "tuple" if get_origin(hint) is tuple else ""
             return f"{kind}[{', '.join(map(text, known(parts)))}]"
         if not isinstance(hint, type):
-            return repr(hint)  # a value of a Literal, a word of an Annotated, the dots of a tuple
+            return repr(hint)  # a `Literal` value, `Annotated` metadata, or a tuple's ellipsis
         name: str = hint.__name__
         if dataclasses.is_dataclass(hint) and hint not in lines:
             hints = get_type_hints(hint, include_extras=True)

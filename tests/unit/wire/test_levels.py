@@ -1,4 +1,4 @@
-"""Records that gain fields, and classes that are added."""
+"""Encoding of fields and classes that a later feature level has added."""
 
 from dataclasses import dataclass, make_dataclass
 from typing import ClassVar

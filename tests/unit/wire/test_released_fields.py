@@ -1,4 +1,4 @@
-"""Every field of a release's messages and records is read, and written, as that release did."""
+"""Compatibility of every message and journal field with the bytes recorded from each release."""
 
 import dataclasses
 import json
@@ -23,7 +23,7 @@ def recorded(name, level):
 
 
 def assert_same(value, expected):
-    """Classes and fields are looked up by their released names."""
+    """Assert that `value` matches the fixture, which uses the released class and field names."""
     if isinstance(expected, dict):
         assert type(value) is pkgutil.resolve_name(expected["class"])
         for name, item in expected["fields"].items():
