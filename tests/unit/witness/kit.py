@@ -1,3 +1,5 @@
+"""Helpers and the contract test that the witness back ends share."""
+
 import random
 from dataclasses import replace
 
@@ -36,7 +38,7 @@ def terms(accessed):
 
 
 def check_port(connect):
-    """What the core relies on; `connect` makes a client as a restarted daemon would."""
+    """Check the contract that the core relies on. Each `connect()` simulates a daemon restart."""
     assert (read(connect()).records, read(connect()).snapshot) == ((), None)
     largest = largest_snapshot()
     assert write(connect(), "a", 1, largest).snapshot == largest

@@ -1,3 +1,5 @@
+"""The quorum disk as a witness: torn writes, races, damage and `--init-quorum-disk`."""
+
 import gzip
 import json
 from pathlib import Path

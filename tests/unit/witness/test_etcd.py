@@ -1,3 +1,5 @@
+"""etcd as a witness, tested against real etcd servers."""
+
 import socket
 from dataclasses import replace
 from types import SimpleNamespace
@@ -143,7 +145,7 @@ def test_a_frozen_endpoint_is_passed_over_with_the_same_token(etcd, tmp_path, mo
         gateway.post("kv/range", request)
         assert len(logins) == 1
         gateway._token = "expired.1"
-        gateway.post("kv/range", request)  # at once, and at the same endpoint
+        gateway.post("kv/range", request)  # the gateway logs in again at the same endpoint
         assert len(logins) == 2
 
 
@@ -203,6 +205,6 @@ def test_half_of_the_quota_draws_a_warning(tmp_path):
         assert list(quorum_warnings(settings, 2)) == []
         for _ in range(6):
             etcd.ctl("put", "key", "x" * 100_000)
-            etcd.ctl("defrag")  # commits the backend, and frees pages that would fill the quota
+            etcd.ctl("defrag")  # defrag flushes the database and frees pages that use up quota
         (warning,) = quorum_warnings(settings, 2)
         assert "of its quota" in warning
