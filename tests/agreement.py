@@ -1,11 +1,11 @@
-"""When a cluster has a writer that a test may go on with, and may kill."""
+"""The condition under which a test may use the cluster's writer, or kill it."""
 
 
 def agreed_writer(statuses):
-    """The name of the node that holds a lease and that all of these follow; '' if there is none.
+    """Return the name of the lease holder that all `statuses` agree on, or '' if there is none.
 
-    All must also know the cluster's first commit. Before it, an election needs every voter
-    (docs/adr/0002), so nobody could succeed a writer that is killed.
+    All nodes must also know the cluster's first commit. Until that commit, an election needs every
+    voter (docs/adr/0002), so a killed writer could have no successor.
     """
     if len({(status.writer, status.uuid) for status in statuses}) != 1 or not statuses[0].uuid:
         return ""

@@ -1,8 +1,8 @@
-"""The public Python interface of a release: how to record it, and how today's code differs.
+"""Recording of a release's public Python interface, and comparison with the current code.
 
     python -P tests/api.py | xz > tests/fixtures/RELEASE/api.txt.xz    # with RELEASE importable
 
-One line per name: `module:name`, followed by the parameters of a function, constructor or method.
+Each name has one line: `module:name`, then the parameters of a function, constructor or method.
 `=` marks a parameter that has a default.
 """
 
@@ -20,7 +20,7 @@ VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def record(package):
-    """The lines for every public name that a module of the package defines."""
+    """Yield a line for every public name that a module of the package defines."""
     root = Path(import_module(package).__file__).parent
     for path in sorted(root.rglob("*.py")):
         parts = path.relative_to(root.parent).with_suffix("").parts
@@ -61,7 +61,7 @@ def _parameters(value, package):
         return ""
     try:
         found = inspect.signature(value).parameters.values()
-    except ValueError:  # the constructor of a built-in base class
+    except ValueError:  # The constructor of a built-in base class has no signature.
         return ""
     bare = [
         p.replace(annotation=p.empty, default=p.empty if p.default is p.empty else ...)
@@ -71,14 +71,14 @@ def _parameters(value, package):
 
 
 def difference(line):
-    """Why a program that relies on this line would fail today, or None."""
+    """Return why a program that relies on this recorded line would now fail, or None."""
     path, bracket, parameters = line.partition("(")
     module, _, name = path.partition(":")
     *owners, last = name.split(".")
     try:
         owner = reduce(getattr, owners, import_module(module))
         if not bracket and any(last in inspect.get_annotations(c) for c in _bases(owner)):
-            return None  # a field without a default is no attribute of its class
+            return None  # A field without a default is not an attribute of its class.
         value = getattr(owner, last)
     except (ImportError, AttributeError):
         return "is gone"
@@ -95,7 +95,7 @@ def _bases(owner):
 
 
 def incompatibility(old, new):
-    """Why some call that fits the old signature does not mean the same to the new one, or None."""
+    """Return why a call that fits the `old` signature would break with `new`, or None."""
     before, now = old.parameters.values(), new.parameters.values()
     places = [p.name for p in now if p.kind in POSITIONAL]
     for index, parameter in enumerate(before):

@@ -1,14 +1,13 @@
-"""Blocks whose content says who wrote them, where, and as which version of that block.
+"""Self-describing test blocks, which record their owner, block number, version and checksum.
 
-A checksum is over all of it. A block has one owner, so its versions come in order, and there are
-two numbers to it: the newest version acknowledged, and the newest one issued. Whoever reads it,
-on whichever node, must find
+Only a block's owner writes it, so its versions are ordered. A test tracks the newest version that
+was issued, and the newest that was acknowledged. A read on any node must return:
 
-* a version that is not older than what was acknowledged when the read began (never old after new),
-* nor newer than what was issued when it returned,
-* in a block whose checksum, place and owner are right (never garbage).
+* a version no older than the one acknowledged when the read began ("old after new" otherwise),
+* a version no newer than the one issued when the read returned,
+* the right checksum, block number and owner ("garbage" if the checksum is wrong).
 
-Of the standard library alone: guests of the vm tier start with it.
+This module imports only the standard library, because the VM tests run it in their guests.
 """
 
 import random
@@ -20,16 +19,16 @@ BLOCK_BYTES = 4096
 _RECORD = struct.Struct("<8sIIQI")
 _MAGIC = b"mdc-test"
 NOISE = b"mdc-nois"
-"""How blocks begin that no client has written yet, where images were made to differ."""
+"""The prefix of unwritten blocks in images that were filled with noise to make them differ."""
 _FILL = b"abcdefghijklmnopqrstuvwxyz 0123456789 "
 
 
 class ContentError(AssertionError):
-    """A block holds what it must not hold."""
+    """A block has content that the rules of this module forbid."""
 
 
 def encode_block(owner: int, number: int, version: int) -> bytes:
-    """4 KiB that say who wrote what; all bytes differ between versions."""
+    """Return a 4 KiB block. The filler shifts with the version, so a torn write is detected."""
     fill = (_FILL[version % 26 :] * (BLOCK_BYTES // 12 + 1))[: BLOCK_BYTES - _RECORD.size]
     head = _RECORD.pack(_MAGIC, owner, number, version, 0)
     crc = zlib.crc32(fill, zlib.crc32(head))
@@ -37,7 +36,7 @@ def encode_block(owner: int, number: int, version: int) -> bytes:
 
 
 def decode_block(data: bytes | memoryview, owner: int, number: int) -> int:
-    """The version of a block; 0 if it was never written. ContentError for anything else."""
+    """Return the block's version, or 0 if it was never written. Raise ContentError if invalid."""
     raw = bytes(data)
     if not any(raw) or raw.startswith(NOISE):
         return 0
@@ -53,7 +52,7 @@ def decode_block(data: bytes | memoryview, owner: int, number: int) -> int:
 
 @dataclass(slots=True)
 class Block:
-    """What is known of one block."""
+    """One block's number and owner, with its newest issued and acknowledged versions."""
 
     number: int
     owner: int
@@ -61,7 +60,7 @@ class Block:
     acknowledged: int = 0
 
     def check(self, data: bytes | memoryview, at_least: int, where: str) -> None:
-        """ContentError unless the data are a version that may be there."""
+        """Raise ContentError unless `data` holds a version between `at_least` and `issued`."""
         version = decode_block(data, self.owner, self.number)
         if version < at_least:
             raise ContentError(
@@ -73,14 +72,14 @@ class Block:
 
 
 def torn(data: bytes | memoryview) -> bool:
-    """Whether it is neither a block as written nor a block never written."""
+    """Whether `data` is neither an intact block nor an unwritten block."""
     raw = bytes(data)
     _, owner, number, version, _ = _RECORD.unpack_from(raw)
     return any(raw) and not raw.startswith(NOISE) and raw != encode_block(owner, number, version)
 
 
 def spread(count: int, device_blocks: int, owners: int, seed: int = 0) -> list[Block]:
-    """Blocks all over a device, some of them neighbours, dealt out in turn."""
+    """Return adjacent pairs of blocks at random places, assigned to the owners in turn."""
     rng = random.Random(seed)
     places = rng.sample(range(device_blocks // 2), count // 2)
     numbers = sorted(number for place in places for number in (2 * place, 2 * place + 1))

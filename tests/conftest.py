@@ -1,4 +1,4 @@
-"""What holds for all tiers: no test fails because of how busy the machine is, or who started it."""
+"""Set-up for all test tiers, so that results depend neither on machine load nor on the shell."""
 
 import ast
 import gc
@@ -11,7 +11,7 @@ settings.register_profile(
 )
 settings.load_profile("mdcluster")
 
-# A shell starts what runs in its background with SIGINT ignored, and programs inherit that.
+# A shell starts background jobs with SIGINT ignored, and the tests' child processes inherit this.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 

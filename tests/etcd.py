@@ -24,7 +24,7 @@ class Etcd:
             self._make_certificate()
 
     def _make_certificate(self):
-        """One for CA, server and client. The gateway refuses a client's Common Name."""
+        """Make one certificate for CA, server and client. etcd's gateway refuses a Common Name."""
         self.cert, self.key = cert, key = str(self.base / "cert.pem"), str(self.base / "key.pem")
         words = (
             "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 "
@@ -91,7 +91,7 @@ class Etcd:
 
 @contextmanager
 def three_members(base):
-    options = ["--bcrypt-cost=4", "--election-timeout=1500"]  # no election on a busy machine
+    options = ["--bcrypt-cost=4", "--election-timeout=1500"]  # avoids elections on a busy machine
     members = [Etcd(base / f"etcd{n}", options=[f"--name=e{n}", *options]) for n in range(3)]
     peers = ",".join(f"e{n}={member._peer}" for n, member in enumerate(members))
     with ExitStack() as running:
@@ -105,5 +105,5 @@ def three_members(base):
 
 
 def _environment():
-    """Without proxies and ETCD_* variables."""
+    """Return an environment without proxy settings and ETCD_* variables."""
     return {"PATH": os.environ["PATH"]}

@@ -11,7 +11,7 @@ SIZE = 64 << 20
 
 
 def image(path, *patches):
-    """patches: (offset, bytes); a negative offset counts from the end."""
+    """Create an image and write each (offset, bytes) patch. Negative offsets count from the end."""
     with open(path, "wb") as file:
         file.truncate(SIZE)
     for offset, data in patches:
@@ -35,7 +35,7 @@ def md_10(path, like, name="old:one"):
 
 
 def ddf(path):
-    """A container without arrays: the anchor, a primary header, and five empty sections."""
+    """Create a DDF container without arrays: an anchor, a primary header, five empty sections."""
     primary = SIZE // 512 - 1024
 
     def header(kind):

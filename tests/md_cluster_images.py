@@ -1,9 +1,9 @@
-"""Members that md-cluster left behind (Linux 6.1, mdadm 4.2, two hosts, bitmap chunks of 1 MiB).
+"""Member images recorded from md-cluster (Linux 6.1, mdadm 4.2, two hosts, 1 MiB bitmap chunks).
 
-The archive has the first 336 KiB of each. The hosts wrote at 3 MiB and 20 MiB.
-
-clean: stopped on both hosts. crash, ten (raid10): still running; the first bitmap is all ones from
-the creation. big: likewise, 300 GiB with 8 bitmaps. sync: during the first resync.
+The archive has the first 336 KiB of each member. The hosts wrote at 3 MiB and 20 MiB. The kinds:
+* `clean` was stopped on both hosts, and `sync` was recorded during the first resync.
+* `crash`, `ten` (raid10) and `big` (300 GiB, 8 bitmaps) were still running. Their first bitmap
+  still has all bits set from the creation.
 """
 
 import tarfile

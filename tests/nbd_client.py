@@ -1,7 +1,7 @@
-"""A small NBD client over a unix socket, for tests and the demo: an application on an array.
+"""A small NBD client for Unix sockets, which plays the application in tests and benchmarks.
 
-Any number of coroutines may have requests in flight on one :class:`NbdClient`; a bounded number
-is sent at a time. It speaks fixed newstyle with simple replies, to any server that does.
+Any number of coroutines may share one `NbdClient`, which limits the requests in flight. The client
+uses the fixed newstyle handshake and simple replies, so it works with other NBD servers too.
 
     client = await NbdClient.connect(Path("/run/mdcluster/r1.nbd"), "r1")
     await client.write(0, b"x" * 4096, fua=True)
@@ -39,30 +39,30 @@ _COOKIE_MASK: Final = (1 << 64) - 1
 
 
 class NbdConnectError(NbdError):
-    """No session with the server: not there, or it refused the export."""
+    """The server cannot be reached, or has refused the export."""
 
 
 class NbdDisconnectedError(NbdError):
-    """The connection ended; whether unanswered requests were carried out is unknown."""
+    """The connection ended. Unanswered requests may or may not have been executed."""
 
 
 class NbdRequestError(NbdError, OSError):
-    """The server answered a request with an error; `errno` says which."""
+    """The server answered a request with the error in `errno`."""
 
 
 @dataclass(slots=True)
 class _Pending:
-    """A request on its way: where its data goes and who waits."""
+    """An unanswered request: the buffer for its reply, and the future that its caller awaits."""
 
     buffer: memoryview
     done: asyncio.Future[None]
 
 
 class NbdClient:
-    """One connection to an export. Made by :meth:`connect`; a context manager that closes."""
+    """One connection to an export, created by `connect`. As a context manager, it closes itself."""
 
     def __init__(self, stream: StreamSocket, export: Export, requests_max: int) -> None:
-        """For :meth:`connect`: `stream` has just entered transmission."""
+        """Use `connect` instead. `stream` must have just completed the handshake."""
         self._stream = stream
         self._export = export
         self._slots = asyncio.Semaphore(requests_max)
@@ -75,7 +75,7 @@ class NbdClient:
     async def connect(
         cls, path: Path, export: str = "", *, requests_max: int = 64, timeout_s: float = 10.0
     ) -> Self:
-        """Connect and negotiate within `timeout_s`; NbdConnectError says why not."""
+        """Connect and complete the handshake within `timeout_s`, or raise NbdConnectError."""
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         stream = StreamSocket(sock)
         try:
@@ -93,23 +93,19 @@ class NbdClient:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the export when it was connected."""
+        """The size of the export at the time of the handshake."""
         return self._export.size_bytes
 
     @property
     def flags(self) -> ExportFlag:
-        """What the export can do."""
         return self._export.flags
 
     @property
     def read_only(self) -> bool:
-        """Whether the export refuses changes."""
         return bool(self._export.flags & ExportFlag.READ_ONLY)
 
     async def read(self, offset_bytes: int, length_bytes: int) -> memoryview:
-        """`length_bytes` from `offset_bytes`. As all requests: NbdRequestError carries the errno
-        the server answered, NbdDisconnectedError means that no answer came.
-        """
+        """Read a range. Like every request, this raises NbdRequestError or NbdDisconnectedError."""
         if length_bytes > proto.PAYLOAD_MAX_BYTES:
             raise ValueError(f"a read of {length_bytes} bytes; split it")
         data = memoryview(bytearray(length_bytes))
@@ -119,29 +115,29 @@ class NbdClient:
     async def write(
         self, offset_bytes: int, data: bytes | bytearray | memoryview, *, fua: bool = False
     ) -> None:
-        """Write `data`; with `fua` it is durable on return."""
+        """Write `data`. With `fua`, the data is durable when the call returns."""
         if len(data) > proto.PAYLOAD_MAX_BYTES:
             raise ValueError(f"a write of {len(data)} bytes; split it")
         await self._request(Command.WRITE, offset_bytes, len(data), payload=data, fua=fua)
 
     async def flush(self) -> None:
-        """Make every write that returned before durable."""
+        """Make all completed writes durable."""
         await self._request(Command.FLUSH, 0, 0)
 
     async def trim(self, offset_bytes: int, length_bytes: int, *, fua: bool = False) -> None:
-        """Say that the range holds nothing of use any more."""
+        """Tell the server that the data in the range is no longer needed."""
         await self._request(Command.TRIM, offset_bytes, length_bytes, fua=fua)
 
     async def write_zeroes(
         self, offset_bytes: int, length_bytes: int, *, fua: bool = False
     ) -> None:
-        """Make the range read as zeroes without sending them."""
+        """Zero the range without sending a payload."""
         await self._request(Command.WRITE_ZEROES, offset_bytes, length_bytes, fua=fua)
 
     async def close(self, timeout_s: float = 10.0) -> None:
-        """Take leave: the server answers what is in flight and closes. Never raises for that.
+        """Disconnect cleanly, letting the server answer the requests in flight. Ignore errors.
 
-        If it has not done so after `timeout_s` (a write is held), the connection is broken.
+        Abort the connection after `timeout_s`, for example if a write is suspended.
         """
         with suppress(OSError, TimeoutError):
             async with asyncio.timeout(timeout_s):
@@ -150,17 +146,15 @@ class NbdClient:
         await self.abort()
 
     async def abort(self) -> None:
-        """Break the connection at once, as a client that dies would."""
+        """Break the connection at once, as a crashing client would."""
         self._stream.shutdown()
         await asyncio.wait([self._reader])
         self._stream.close()
 
     async def __aenter__(self) -> Self:
-        """The client itself."""
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close it."""
         await self.close()
 
     async def _request(
@@ -185,9 +179,9 @@ class NbdClient:
         try:
             await self._stream.send(request.pack(), payload)
         except OSError:
-            self._stream.shutdown()  # the reader meets the end and tells all who wait
+            self._stream.shutdown()  # `_read_replies` then sees EOF and fails all pending requests.
         except asyncio.CancelledError:
-            if self._pending.pop(cookie, None) is not None:  # not sent, no reply will free it
+            if self._pending.pop(cookie, None) is not None:  # No reply will free an unsent request.
                 self._slots.release()
             raise
         await done
@@ -216,7 +210,7 @@ class NbdClient:
             await self._stream.receive_into(pending.buffer)
         del self._pending[reply.cookie]
         self._slots.release()
-        if pending.done.done():  # its caller was cancelled
+        if pending.done.done():  # The caller was cancelled.
             return
         if reply.error:
             pending.done.set_exception(NbdRequestError(reply.error, os.strerror(reply.error)))
@@ -225,7 +219,7 @@ class NbdClient:
 
 
 async def _negotiate(stream: StreamSocket, name: str) -> Export:
-    """From greeting to transmission with NBD_OPT_GO."""
+    """Run the handshake with NBD_OPT_GO, and return the export's size and flags."""
     offered = proto.decode_greeting(await stream.receive(proto.GREETING_BYTES))
     wanted = HandshakeFlag.FIXED_NEWSTYLE | HandshakeFlag.NO_ZEROES
     await stream.send(proto.encode_client_flags(offered & wanted))

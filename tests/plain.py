@@ -1,4 +1,4 @@
-"""A plain array of stock mdadm, as image files: what `mdadm --create` and a clean stop leave."""
+"""Image files of a plain md array, as stock `mdadm --create` and a clean stop leave them."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ LOG_AT_SECTORS = 16
 
 @dataclass(frozen=True)
 class PlainArray:
-    """Its members by role; each image's data are bytes of its own array position."""
+    """The paths and original superblocks of a plain array's members, indexed by role."""
 
     paths: tuple[str, ...]
     superblocks: tuple[sb.Superblock, ...]
 
     def change(self, role: int, change: Callable[[sb.Superblock], sb.Superblock]) -> sb.Superblock:
-        """Write one member's superblock anew."""
+        """Apply `change` to a member's original superblock, and write the result to its image."""
         made = change(self.superblocks[role])
         patch(self.paths[role], sb.SUPER_OFFSET_BYTES, sb.encode(made))
         return made
@@ -52,7 +52,7 @@ def plain_array(
     log: bool = True,
     resync: int = sb.MAX_SECTOR,
 ) -> PlainArray:
-    """Images `plain0`, `plain1`, ... of a stopped array; bitmap and bad block log are empty."""
+    """Create a stopped array on `plain0`, `plain1`, ... with an empty bitmap and bad block log."""
     sectors = mib * MIB // 512
     chunk = 1024 if level == 10 else 0
     size = (sectors - data_offset_sectors) // (chunk or 128) * (chunk or 128)
@@ -103,7 +103,7 @@ def write_bitmap(
     events: int = EVENTS,
     state: int = 0,
 ) -> None:
-    """An internal bitmap (bitmap_super_s, version 4) with these first bits."""
+    """Write an internal bitmap (`bitmap_super_s`, version 4) that begins with `bits`."""
     covered = covered_sectors(superblock)
     head = struct.pack(
         "<II16sQQQIIIIII",
@@ -117,11 +117,11 @@ def write_bitmap(
 
 
 def write_log(path: str, entries: bytes) -> None:
-    """The bad block log: these entries, then the end mark to its end."""
+    """Write `entries` to the bad block log, and pad the log with end marks."""
     patch(path, sb.SUPER_OFFSET_BYTES + LOG_AT_SECTORS * 512, entries.ljust(4096, b"\xff"))
 
 
 def fill(array: PlainArray, data: bytes) -> None:
-    """raid1: the same bytes at the start of the data of each member."""
+    """Write `data` at the start of each member's data area. This suits only a raid1."""
     for path, one in zip(array.paths, array.superblocks, strict=True):
         patch(path, one.data_offset_sectors * 512, data)

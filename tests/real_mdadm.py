@@ -1,4 +1,4 @@
-"""The mdadm of this machine, with which tests compare what ours does."""
+"""The mdadm that is installed on this machine, for tests that compare mdcadm with it."""
 
 import os
 import shutil
@@ -17,7 +17,7 @@ _Test = TypeVar("_Test", bound=Callable[..., object])
 
 
 def compares(test: _Test) -> _Test:
-    """One of `-m mdadm`; left out where that is not installed."""
+    """Give a test the `mdadm` marker, and skip the test if mdadm is not installed."""
     installed = pytest.mark.skipif(MDADM is None, reason="mdadm is not installed here")
     marked: _Test = pytest.mark.mdadm(installed(test))
     return marked
@@ -25,7 +25,7 @@ def compares(test: _Test) -> _Test:
 
 @cache
 def _as_root() -> tuple[str, ...]:
-    """mdadm refuses all modes but --examine to other users, even on their own files."""
+    """Return a command prefix that acts as root, which mdadm needs for all modes but --examine."""
     unshare = ("unshare", "--map-root-user")
     if os.geteuid() == 0:
         return ()
@@ -41,7 +41,7 @@ def run(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 def same(capsys: pytest.CaptureFixture[str], *words: str) -> str:
-    """What both print to stdout, with the same exit code."""
+    """Assert that mdadm and mdcadm give the same stdout and exit code, and return the stdout."""
     theirs = run(*words)
     capsys.readouterr()
     assert mdcadm.main(list(words)) == theirs.returncode

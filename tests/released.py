@@ -12,14 +12,14 @@ RELEASES = {
     COMMIT: (VERSION, 2),
     "589c7a5": ("0.3.0", 3),
     "227e223": ("0.4.0", 4),
-    "fc30869": ("0.4.0", 5),  # the changelog's 0.5.0
+    "fc30869": ("0.4.0", 5),  # The changelog calls this release 0.5.0.
 }
-"""By commit: the version that it reports, and the feature level."""
+"""The reported version and the feature level of each release, by git commit."""
 ROOT = Path(__file__).parents[1]
 
 
 def install(target, commit=COMMIT, version=None):
-    """Lay the release out in `target` as its wheel does; returns the command of its Python."""
+    """Install a release in `target` as its wheel would. Return a Python command that uses it."""
     command = ["git", "-C", ROOT, "archive", commit, "mdcluster", "daemon", "tools"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout

@@ -1,4 +1,4 @@
-"""A terminal for tests: a program runs on it, what it shows is read, keys are pressed."""
+"""A pseudo-terminal on which a test runs a program, reads the screen and presses keys."""
 
 import fcntl
 import os
@@ -19,7 +19,7 @@ _PART: Final = re.compile(r"\x1b\[(\??)([\d;]*)([A-Za-z])|([\r\n])|([^\x1b\r\n]+
 
 
 class Terminal:
-    """`sent`: all bytes so far. The program is killed at the end, if it still runs."""
+    """A program on a pseudo-terminal, killed on exit. `sent` holds all of its output so far."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Terminal:
         os.write(self._fd, keys)
 
     def hang_up(self) -> None:
-        """Close it: the program gets SIGHUP, and errors from then on."""
+        """Close the terminal. The program gets SIGHUP, and I/O errors from then on."""
         os.close(self._fd)
         self._fd = os.open(os.devnull, os.O_RDONLY)
 
@@ -73,7 +73,7 @@ class Terminal:
         return termios.tcgetattr(self._fd)
 
     def until(self, wanted: Callable[[str], bool], limit_s: float = LIMIT_S) -> str:
-        """The screen, once it is as wanted."""
+        """Wait until the screen satisfies `wanted`, and return the screen."""
         end_s = time.monotonic() + limit_s
         while not wanted(self.screen()):
             if not self._read(end_s):
@@ -86,12 +86,12 @@ class Terminal:
             assert self._read(end_s), f"{text!r} was not sent: {self.sent!r}"
 
     def until_again(self, text: bytes) -> None:
-        """Until it is sent from now on."""
+        """Wait until the program prints `text`, ignoring the output that was already read."""
         before = len(self.sent)
         self.until(lambda _: text in self.sent[before:])
 
     def end(self, limit_s: float = LIMIT_S) -> int:
-        """The exit code, once the program has ended and all of it was read."""
+        """Read the program's output until it exits, and return its exit code."""
         end_s = time.monotonic() + limit_s
         while self._read(end_s):
             pass
@@ -101,19 +101,18 @@ class Terminal:
         return self._code
 
     def _read(self, end_s: float) -> bool:
-        """False at the end of time, or of the program."""
+        """Read more output. Return False after the deadline `end_s`, or if the program is gone."""
         if not select.select([self._fd], [], [], max(end_s - time.monotonic(), 0))[0]:
             return False
         try:
             data = os.read(self._fd, 65536)
-        except OSError:  # EIO: nobody has the other end any more
+        except OSError:  # EIO means that the other end is closed.
             return False
         self.sent += data
         return bool(data)
 
     def screen(self) -> str:
-        """The window as it is now, without blanks at the ends of lines; lines that scrolled
-        out of it are not kept."""
+        """Render the visible screen, without trailing blanks or lines that have scrolled away."""
         rows = [""] * self.rows
         row = column = 0
         for mode, digits, letter, move, text in _PART.findall(self.sent.decode(errors="replace")):

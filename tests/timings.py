@@ -24,7 +24,7 @@ def short(**changes: int) -> Timing:
 
 
 def with_short_timings(settings: str) -> str:
-    """The text of an mdcluster.toml, with a short value for each timing that it does not set."""
+    """Return the mdcluster.toml text `settings`, with a short value for each unset timing."""
     before, _, after = settings.partition("[timing]\n")
     unset = (name for name in SHORT_VALUES if not re.search(rf"^{name}\b", after, re.MULTILINE))
     lines = "".join(f"{name} = {SHORT_VALUES[name]}\n" for name in unset)

@@ -1,4 +1,4 @@
-"""Dependent writes across nodes: each begins when the one before, on another node, is complete."""
+"""A chain of dependent writes: each starts after the previous write completes on another node."""
 
 import asyncio
 import time
@@ -12,7 +12,7 @@ BLOCKS = 61
 
 
 class Chain:
-    """Write n goes to block n % BLOCKS, so any point in time holds consecutive numbers."""
+    """Writes number n to block n % `BLOCKS` in a thread, so a snapshot has consecutive numbers."""
 
     def __init__(self, sockets):
         self._sockets = sockets
@@ -52,7 +52,7 @@ class Chain:
 
 
 async def point_in_time(socket):
-    """The newest write on this export; none before it may be missing."""
+    """Return the number of the newest write on an export. Assert that the chain has no gap."""
     async with await NbdClient.connect(socket) as client:
         blocks = [await client.read(n * BLOCK_BYTES, BLOCK_BYTES) for n in range(BLOCKS)]
     numbers = sorted(int.from_bytes(block, "little") for block in blocks)

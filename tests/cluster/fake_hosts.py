@@ -1,7 +1,7 @@
-"""Directories that act as hosts for `mdcadm --setup`: real helpers and daemons on loopback.
+"""Directories that act as hosts for `mdcadm --setup`, with real helpers and daemons on loopback.
 
-Stand-ins for ssh and systemctl come first in the PATH. All hosts get the same settings, so their
-paths lead through /proc/self/cwd.
+Fake ssh and systemctl scripts come first in PATH. All hosts get the same settings, so each host
+reaches its own directory through /proc/self/cwd.
 """
 
 import os
@@ -65,7 +65,7 @@ class FakeHosts:
         return f"admin@{name},address=127.0.0.1:{self.ports[name]}{fence}"
 
     def mdcadm(self, on, *words, code=0):
-        """Returns what it has printed on both streams."""
+        """Run mdcadm on the host `on`. Return stdout and stderr, or only stdout with --json."""
         done = subprocess.run(
             [sys.executable, "-m", "mdcluster.tools.mdcadm", *map(str, words)],
             cwd=self.base / on,
@@ -84,7 +84,7 @@ class FakeHosts:
         return done.stdout if "--json" in words else done.stdout + done.stderr
 
     def interrupted(self, on, words, host, request):
-        """The connection to that host breaks before the first request that matches."""
+        """Run mdcadm, and break its connection to `host` before the first matching `request`."""
         (self.base / host / "drop").write_text(request)
         assert f"{host}: connection lost" in self.mdcadm(on, *words, code=1), request
         (self.base / host / "drop").unlink()

@@ -1,30 +1,28 @@
-"""``mdclusterd`` with a recorder and faults on request: `python -m tests.cluster.faulty_daemon`.
+"""mdclusterd with tracing and fault injection: `python -m tests.cluster.faulty_daemon`.
 
-The same service as the shipped one; only its gate and its driver are watched. What to do stands
-in the directory that the environment variable MDCLUSTER_FAULTS names:
+This is the shipped daemon with a few patched classes and functions. Files in the directory
+$MDCLUSTER_FAULTS control it. A fault lasts while its file exists, unless noted otherwise.
 
-* ``trace``: appended to, a JSON line each: gate opened, shut, refused; sync started; every
-  stretch that a sync writes to a member. It is complete whatever kills the process.
-* ``freeze-copy``, ``freeze-superblock``: if there, the next write of that kind is stopped
-  (SIGSTOP, by itself) right between the check of the lease and the write; the file is gone then.
-  Once the process goes on, that write waits as many milliseconds as the file says.
-* ``slow-copy``: every stretch that a sync writes takes as many milliseconds longer as it says.
-* ``hold-copy``: a sync writes as many stretches as it says, and the next when it is gone.
-  It creates ``copy-held`` when it begins to wait.
-* ``slow-journal``: the same for every write to the journal.
-* ``cut``: while it is there, every message from a peer is dropped.
-* ``refuse-stop``: while it is there, an orderly stop fails as if a client had just connected.
-* ``refuse-sync``: while it is there, no sync can be started.
-* ``hang-hold``: while it is there, md seems to hang when it is to suspend a range.
-* ``refuse-superblocks``: this node cannot write the superblocks of the members that it names.
-* ``delay-fail``: while it is there, a committed failure of a member waits before md applies it.
-* ``miss-abandon``: while it is there, the node does not hear that a prepared change was abandoned.
-* ``short-scan``: while it is there, a scan reads only the first two devices named to it.
-* ``batches``: if there at the start, data is not watched, so small requests go in AIO batches.
-* ``die-in-batch``: if there, it kills itself when a batch of writes has its first result.
-* ``eio-NAME``: while it is there, this node gets EIO from every access to the member NAME.
-* ``../../medium/bad-NAME-SECTOR``: no node can read these 4 KiB until one writes them.
-* ``../../medium/full-NAME``: writes beyond the sector that the file names get ENOSPC.
+* `trace` is output, one JSON line for each change or refusal of the write gate, start of a sync,
+  and sync write to a member. Each line is written at once, so the trace survives SIGKILL.
+* `freeze-copy`, `freeze-superblock`: the daemon deletes the file and sends itself SIGSTOP between
+  the lease check and the next write of that kind. After SIGCONT, the write is delayed by the number
+  of milliseconds in the file.
+* `slow-copy`, `slow-journal`: each sync or journal write is delayed by the file's milliseconds.
+* `hold-copy`: a sync makes the number of writes in the file, then creates `copy-held` and waits.
+* `cut`: all messages from peers are dropped.
+* `refuse-stop`: a clean stop of an array fails, as if a client had just connected.
+* `refuse-sync`: starting a sync fails.
+* `hang-hold`: suspending a range fails, as if md had hung.
+* `refuse-superblocks`: superblock writes fail on the members that the file names.
+* `delay-fail`: the driver waits before it applies a committed member failure.
+* `miss-abandon`: the node ignores `Abandon` messages, so it keeps a prepared change in force.
+* `short-scan`: a scan reads only the first two devices that it is given as hints.
+* `batches`, checked at start-up: data I/O is not intercepted, so small requests use AIO batches.
+* `die-in-batch`: the daemon kills itself at the first result of a batch of writes.
+* `eio-NAME`: this node gets EIO from every access to the member NAME.
+* `../../medium/bad-NAME-SECTOR`: no node can read these 4 KiB until some node overwrites them.
+* `../../medium/full-NAME`: writes beyond the sector number in the file get ENOSPC on all nodes.
 """
 
 import asyncio
@@ -61,7 +59,7 @@ _WRITE_ALL = device.DeviceWriter._write_all
 
 
 class Recorder:
-    """The trace, and the freezing. Used from many threads: each line is one append."""
+    """Writes the trace and reads the fault files. Thread-safe, since each line is one append."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -73,11 +71,11 @@ class Recorder:
         os.write(self._fd, line.encode() + b"\n")
 
     def freeze_if_asked(self, kind: str) -> None:
-        """Stop this very thread before its next step, and with it the process."""
+        """If `freeze-KIND` exists, stop the process before the calling thread can continue."""
         trigger = self.directory / f"freeze-{kind}"
         try:
             late_ms = int(trigger.read_text())
-            trigger.unlink()  # of several threads, one gets it
+            trigger.unlink()  # If several threads race, only one succeeds.
         except FileNotFoundError:
             return
         self.note("frozen", kind=kind)
@@ -117,7 +115,7 @@ RECORDER = Recorder(Path(os.environ[ENVIRONMENT]))
 
 
 class WatchedGate(Gate):
-    """Tells what it lets through."""
+    """A write gate that traces its changes and refusals, and injects superblock faults."""
 
     def open(self, term: int, until_ms: int) -> None:
         super().open(term, until_ms)
@@ -128,7 +126,7 @@ class WatchedGate(Gate):
         RECORDER.note("gate", term=self.term, until_ms=0)
 
     def check(self) -> None:
-        """Of superblocks, bitmaps of others and nonces; the write follows at once."""
+        """Check the lease just before a metadata write. Inject faults if it is a superblock."""
         self.check_copy()
         asker = sys._getframe(1)
         at = asker.f_locals.get("offset_bytes") if asker.f_code is _WRITE_ALL.__code__ else None
@@ -139,7 +137,7 @@ class WatchedGate(Gate):
                 raise device._refused(asker.f_locals["where"], "write", error)
 
     def check_copy(self) -> None:
-        """Of what a sync writes: its freezing is that of `WatchedFaults`."""
+        """Check the lease before a sync write. `WatchedFaults` injects faults into sync writes."""
         try:
             super().check()
         except GateShutError as error:
@@ -148,7 +146,7 @@ class WatchedGate(Gate):
 
 
 class WatchedFaults(Faults):
-    """Asked right before each access; for copying between the gate's check and the write."""
+    """A hook before each member access. For a sync write, it runs after the write gate's check."""
 
     def visit(self, access: Access) -> None:
         super().visit(access)
@@ -180,10 +178,10 @@ def _medium(access, name):
 
 
 class WatchedDriver(EmbeddedDriver):
-    """Tells which pass it copies for."""
+    """The embedded driver with injected faults. It traces the kind of each sync that it starts."""
 
     def __init__(self, nbd_dir: Path, gate_check: Callable[[], None], **settings: Any) -> None:
-        gate = getattr(gate_check, "__self__")  # noqa: B009 - the bound method of a gate
+        gate = getattr(gate_check, "__self__")  # noqa: B009 - `gate_check` is a bound method
         assert isinstance(gate, WatchedGate)
         faults = None if (RECORDER.directory / "batches").exists() else WatchedFaults()
         super().__init__(nbd_dir, gate.check_copy, faults=faults, **settings)
@@ -212,7 +210,7 @@ class WatchedDriver(EmbeddedDriver):
 
 
 def watched_open(path: str, flags: int) -> tuple[int, bool]:
-    """In place of the one opening of members for metadata, probes and searches."""
+    """Replace `device._open`, through which metadata I/O, probes and scans open all members."""
     if RECORDER.faulty(os.path.basename(path)):
         raise OSError(errno.EIO, "Input/output error (injected)", path)
     return _OPEN(path, flags)
@@ -257,7 +255,7 @@ _APPEND = Store.append
 
 if __name__ == "__main__":
     setattr(device, "_open", watched_open)  # noqa: B010
-    setattr(service, "Gate", WatchedGate)  # noqa: B010 - not for sale in the service's interface
+    setattr(service, "Gate", WatchedGate)  # noqa: B010 - `service` does not export this name
     setattr(opening, "EmbeddedDriver", WatchedDriver)  # noqa: B010
     setattr(Store, "append", slow_append)  # noqa: B010
     Runtime.message = message_unless_cut

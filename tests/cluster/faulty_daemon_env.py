@@ -1,3 +1,3 @@
-"""The name that the watched daemon and those who start it share."""
+"""The environment variable through which a test gives `faulty_daemon.py` its fault directory."""
 
 ENVIRONMENT = "MDCLUSTER_FAULTS"

@@ -1,4 +1,4 @@
-"""Starts daemons by forking a process that has already imported them.
+"""A server that starts daemons by forking a process that has already imported their modules.
 
 The imports take most of a short-lived daemon's CPU time. A forked daemon runs the same module as
 `python -m` does, with its own arguments and environment, and becomes a child of the caller.
@@ -57,7 +57,7 @@ class ForkedProcess:
 
 
 def start(command):
-    """Run it with a pipe as its standard error. Only `[env A=B ...] python -m MODULE` is forked."""
+    """Run `command` with a pipe as its stderr. Only `[env A=B ...] python -m MODULE` is forked."""
     words, env = list(command), dict(os.environ)
     if words[0] == "env":
         del words[0]
@@ -70,7 +70,7 @@ def start(command):
     request = json.dumps({"argv": words[2:], "env": env, "cwd": os.getcwd()}).encode()
     with _lock:
         server = _server()
-        # Only for this moment: the orphans of a killed daemon must still go to init.
+        # Adopt orphans only during the fork: the orphans of a killed daemon must still go to init.
         _adopt_orphans(True)
         try:
             socket.send_fds(server, [request], [writer])
@@ -82,7 +82,7 @@ def start(command):
 
 
 def execute(command):
-    """As `start`, in a new interpreter."""
+    """Like `start`, but always run `command` as a new program."""
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE)
 
 
@@ -92,7 +92,7 @@ def _adopt_orphans(on):
 
 @cache
 def _server():
-    """The connection to it. The server ends when this process does."""
+    """Start the fork server once, and return the connection. The server exits with this process."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         subprocess.Popen([sys.executable, "-m", __name__], stdin=theirs, cwd=REPOSITORY)
@@ -100,7 +100,7 @@ def _server():
 
 
 def _serve(connection):
-    """Returns a request in each new daemon. The server itself exits in here."""
+    """Fork a daemon for each request. Only the daemons return, with their request and stderr."""
     while True:
         try:
             request, descriptors, _, _ = socket.recv_fds(connection, MESSAGE_MAX_BYTES, 1)
@@ -117,7 +117,7 @@ def _serve(connection):
             os.close(writer)
             return json.loads(request), descriptors[0]
         os.close(writer)
-        os.wait()  # the daemon has now lost its parent, so the caller has adopted it
+        os.wait()  # The daemon has now lost its parent, so the test process has adopted it.
         connection.send(os.read(reader, 32))
         os.close(reader)
         os.close(descriptors[0])

@@ -1,11 +1,11 @@
-"""Real daemons on loopback: started, watched through their control sockets, and always ended.
+"""A harness that starts real daemons on loopback, queries them, and always kills them at the end.
 
 >>> with Cluster(tmp_path, nodes=3) as cluster:
 ...     cluster.start_all()
 ...     writer = cluster.writer()
 
-Nothing here sleeps to synchronise: what is waited for is a line of the event stream, the end of
-a process, or a reply; every wait has a limit, and its error shows what the daemons logged.
+The harness uses no fixed sleeps. It waits for a log line, a process exit or a reply. When such a
+wait times out, the error includes the daemons' logs.
 """
 
 import contextlib
@@ -36,19 +36,19 @@ from tests.cluster import fork_server
 from tests.timings import with_short_timings
 
 LIMIT_S = 20.0
-"""Longest wait for anything; a cluster that works needs a tenth of it."""
+"""The default timeout of every wait. A working cluster needs about a tenth of this time."""
 PATIENCE_S = 5.0
-"""A daemon that was killed is not back before the test starts it."""
+"""How long a client retries a lost daemon. It is short, because only the test restarts daemons."""
 DAEMON = (sys.executable, "-m", "mdcluster.daemon.main")
 
 
 class TooLongError(AssertionError):
-    """What was waited for did not happen in time."""
+    """A wait of the test harness has timed out."""
 
 
 def _ports() -> Iterator[int]:
-    """Below those that outgoing connections get (32768 on), or one could have a daemon's port
-    before it binds, or while it is restarted; others for each process that runs tests."""
+    """Cycle through this pytest worker's own ports. They lie below the ephemeral range (32768 up),
+    so an outgoing connection cannot take a daemon's port while the daemon is down."""
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     first = 20_000 + worker % 24 * 500
     return itertools.cycle(range(first, first + 500))
@@ -58,7 +58,7 @@ _candidates = _ports()
 
 
 def free_ports(count: int) -> list[int]:
-    """Loopback ports that nobody uses now; all different."""
+    """Return `count` different loopback ports that are currently unused."""
     found: list[int] = []
     while len(found) < count:
         port = next(_candidates)
@@ -69,7 +69,7 @@ def free_ports(count: int) -> list[int]:
 
 @dataclass(slots=True)
 class Daemon:
-    """One `mdclusterd` with directories of its own; it may be started again and again."""
+    """One restartable mdclusterd with its own directories. `lines` is its log since `start`."""
 
     name: str
     base: Path
@@ -107,12 +107,12 @@ class Daemon:
         return [*DAEMON, *files, "--name", self.name, "--log-format", "json", *options]
 
     def start(self, *, file_max_bytes: int = 0) -> None:
-        """Start the process; file_max_bytes: no file of it may grow beyond (a full disk)."""
+        """Start the daemon. `file_max_bytes` limits its file sizes, to simulate a full disk."""
         assert not self.alive, f"{self.name} runs already"
 
         self.lines.clear()
         limit = ["prlimit", f"--fsize={file_max_bytes}:unlimited"] if file_max_bytes else []
-        if limit:  # a truncated byte-code file would break every later start
+        if limit:  # A truncated bytecode file would break every later start.
             limit += ["env", "PYTHONDONTWRITEBYTECODE=1"]
         self.process = self.launch([*limit, *self.command()])
         self._reader = threading.Thread(target=self._read, args=(self.process,), daemon=True)
@@ -131,10 +131,10 @@ class Daemon:
         with self._changed:
             self._changed.notify_all()
 
-    # --- waiting -----------------------------------------------------------------------------
+    # --- waiting for log lines and exit ------------------------------------------------------
 
     def until(self, event: str, limit_s: float = LIMIT_S, **facts: object) -> dict[str, Any]:
-        """The first log line of this event with these facts, now or to come."""
+        """Return the first log line of `event` whose fields match `facts`, waiting if needed."""
         return self.until_line(
             lambda line: (
                 line["event"] == event
@@ -164,7 +164,7 @@ class Daemon:
         return self._reader is not None and self._reader.is_alive()
 
     def wait_end(self, limit_s: float = LIMIT_S) -> int:
-        """The exit code of the process, once it has ended and all it logged was read."""
+        """Wait until the process has exited and its log has been read. Return the exit code."""
         assert self.process is not None and self._reader is not None
         try:
             code = self.process.wait(limit_s)
@@ -178,16 +178,16 @@ class Daemon:
 
     @property
     def text(self) -> str:
-        """All texts of the log, for looking up a message."""
+        """The messages of all log lines, joined for substring searches."""
         return "\n".join(str(line.get("text", "")) for line in self.lines)
 
-    # --- asking ------------------------------------------------------------------------------
+    # --- control socket ----------------------------------------------------------------------
 
     def client(self) -> Client:
         return Client(self.socket, silence_s=LIMIT_S, patience_s=PATIENCE_S)
 
     def ask(self, verb: Verb, args: Args) -> Any:
-        """The data of the final answer; `RefusedError` if it is refused."""
+        """Send a request, and return the data of the final reply. A refusal raises RefusedError."""
         with self.client() as client:
             return client.call(verb, args).data
 
@@ -195,18 +195,18 @@ class Daemon:
         with self.client() as client:
             return client.ask(Verb.STATUS, NoArgs(), ClusterStatus)
 
-    # --- harming -----------------------------------------------------------------------------
+    # --- signals -----------------------------------------------------------------------------
 
     def signal(self, number: signal.Signals) -> None:
         os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """kill -9, and its end."""
+        """Send SIGKILL, and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self.wait_end()
 
     def freeze(self) -> None:
-        """SIGSTOP; returns once every thread of it stands."""
+        """Send SIGSTOP, and wait until all threads of the daemon have stopped."""
         self.signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOWAIT)
 
@@ -214,12 +214,12 @@ class Daemon:
         self.signal(signal.SIGCONT)
 
     def stop(self, limit_s: float = LIMIT_S) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM, and return the exit code."""
         self.signal(signal.SIGTERM)
         return self.wait_end(limit_s)
 
     def end(self) -> None:
-        """Whatever state it is in: gone afterwards."""
+        """Kill the daemon if it is still running."""
         if self.alive:
             self.signal(signal.SIGKILL)
             self.wait_end()
@@ -231,7 +231,7 @@ class Cluster:
     def __init__(
         self, base: Path, nodes: int = 3, *, settings: str = "", default_timings: bool = False
     ) -> None:
-        """settings: more of mdcluster.toml, for all nodes. Timings are short unless asked."""
+        """Append `settings` to each mdcluster.toml. Timings are short unless `default_timings`."""
         self.base = base
         self.images = base / "images"
         self.images.mkdir()
@@ -255,7 +255,7 @@ class Cluster:
         return daemon
 
     def write_clusterips(self, names: Iterable[str] | None = None) -> None:
-        """Lines of these nodes (default: all)."""
+        """Write the clusterips file with a line for each of `names`, by default for all nodes."""
         chosen = self.daemons if names is None else names
         lines = (self._line(name) for name in chosen)
         self.clusterips.write_text("".join(lines))
@@ -289,7 +289,7 @@ class Cluster:
         return [daemon for daemon in self.daemons.values() if daemon.alive]
 
     def image(self, name: str, mib: int = 64) -> Path:
-        """A sparse file that may become a member."""
+        """Create a sparse image file in the directory that the daemons scan for members."""
         path = self.images / name
         with path.open("xb") as file:
             file.truncate(mib << 20)
@@ -302,7 +302,7 @@ class Cluster:
         cluster_uuid = self.writer().status().uuid.encode()
         end_s = time.monotonic() + LIMIT_S
         for daemon in self.living:
-            # A daemon reports an entry before it is durable. It may have its own mounts.
+            # A daemon reports an entry before storing it, and may have its own mount namespace.
             journal = Path(f"/proc/{daemon.pid}/root{daemon.state_dir.absolute()}/journal")
             while cluster_uuid not in journal.read_bytes():
                 if time.monotonic() > end_s:
@@ -310,7 +310,7 @@ class Cluster:
                 self._any_news(end_s)
 
     def writer(self, limit_s: float = LIMIT_S, *, not_: str = "") -> Daemon:
-        """The writer under whose lease every other living node is; not the one named `not_`."""
+        """Wait until all running daemons agree on a writer other than `not_`, and return it."""
         end_s = time.monotonic() + limit_s
         while True:
             found = self._agreed_writer()
@@ -322,7 +322,7 @@ class Cluster:
             self._any_news(end_s)
 
     def raise_term(self, by: int) -> None:
-        """Transfer the writer role so many times."""
+        """Raise the term by transferring the writer role `by` times."""
         for _ in range(by):
             old = self.writer()
             new = next(daemon for daemon in self.living if daemon is not old)
@@ -330,22 +330,22 @@ class Cluster:
             self.writer(not_=old.name)
 
     def _agreed_writer(self) -> Daemon | None:
-        """Who says so itself, with all others that answer agreeing."""
+        """Return the writer if all running daemons answer and agree on it, or else None."""
         seen: list[ClusterStatus] = []
         for daemon in self.living:
             try:
                 seen.append(daemon.status())
-            except ControlError:  # not listening yet
+            except ControlError:  # The daemon is not listening yet.
                 return None
         return self.daemons.get(agreed_writer(seen))
 
     def _any_news(self, end_s: float) -> None:
-        """Until some daemon logs something, or for an instant: a lease makes no line."""
+        """Wait for the first daemon to log a line, but only 50 ms, since leases are not logged."""
         daemon = next(iter(self.daemons.values()))
         with daemon._changed:
             daemon._changed.wait(min(0.05, max(end_s - time.monotonic(), 0)))
 
 
 def until_readable(sock: socket.socket, limit_s: float = LIMIT_S) -> bool:
-    """Whether the socket has something to read, or was closed, in time."""
+    """Whether the socket becomes readable, or is closed by its peer, within `limit_s`."""
     return bool(select.select([sock], [], [], limit_s)[0])

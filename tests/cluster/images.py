@@ -1,4 +1,4 @@
-"""What stands on member images, read past the daemons: data areas, contents, superblocks."""
+"""Direct access to the superblocks and data of member images, bypassing the daemons."""
 
 import os
 from collections.abc import Iterable
@@ -13,14 +13,14 @@ SECTOR_BYTES = 512
 
 
 def superblock(image: Path) -> Superblock:
-    """The superblock of an image; AssertionError if it has none that is whole."""
+    """Return the image's superblock. Raise AssertionError if it is missing or damaged."""
     member: Member = read_member(str(image), with_rings=False)
     assert member.superblock is not None, f"{image}: {member.problems}"
     return member.superblock
 
 
 def data_area(image: Path) -> bytes:
-    """All that users can reach of a member."""
+    """Return the part of a member that holds array data."""
     found = superblock(image)
     with image.open("rb") as file:
         file.seek(found.data_offset_sectors * SECTOR_BYTES)
@@ -30,11 +30,11 @@ def data_area(image: Path) -> bytes:
 
 
 def written(image: Path) -> dict[int, bytes]:
-    """All that was ever written to it, by offsets: an image is mostly holes."""
+    """Return the allocated extents of a sparse image, keyed by byte offset."""
     found: dict[int, bytes] = {}
     with image.open("rb", buffering=0) as file:
         end = 0
-        with suppress(OSError):  # ENXIO: holes from there to its end
+        with suppress(OSError):  # ENXIO means that the rest of the file is a hole.
             while True:
                 start = os.lseek(file.fileno(), end, os.SEEK_DATA)
                 end = os.lseek(file.fileno(), start, os.SEEK_HOLE)
@@ -43,7 +43,7 @@ def written(image: Path) -> dict[int, bytes]:
 
 
 def differences(images: Iterable[Path]) -> list[str]:
-    """Where data areas differ, as places of 4 KiB; empty if they are identical."""
+    """Describe each 4 KiB block in which an image's data area differs from the first image's."""
     first, *others = images
     wanted = data_area(first)
     found: list[str] = []
@@ -59,13 +59,13 @@ def differences(images: Iterable[Path]) -> list[str]:
 
 
 def assert_identical(images: Iterable[Path]) -> None:
-    """All members hold the same, byte for byte."""
+    """Assert that the data areas of all images are equal."""
     found = differences(list(images))
     assert not found, f"{len(found)} blocks: {found[:10]}"
 
 
 def assert_holds(image: Path, blocks: Iterable[Block]) -> None:
-    """Every acknowledged write is on this member (raid1: positions are those of the array)."""
+    """Assert that a raid1 member has every acknowledged write."""
     data = data_area(image)
     for block in blocks:
         at = block.number * BLOCK_BYTES
@@ -73,7 +73,7 @@ def assert_holds(image: Path, blocks: Iterable[Block]) -> None:
 
 
 def fill_with_noise(image: Path, seed: int) -> None:
-    """Make it differ from any other image, so that a resync that skips something shows."""
+    """Fill the image with unique content, so that any block that a resync skips is noticed."""
     block = (NOISE + f" {image.name} {seed} ".encode() * BLOCK_BYTES)[:BLOCK_BYTES]
     noise = block * 64
     with image.open("r+b") as file:

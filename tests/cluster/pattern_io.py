@@ -1,4 +1,4 @@
-"""One read or write of the array `r`, in the words of qemu-io, which `make test` does not need."""
+"""Reads and writes of the array `r` in qemu-io's syntax, so that `make test` needs no qemu-io."""
 
 import asyncio
 import re
@@ -12,7 +12,7 @@ UNITS = {"k": 1 << 10, "M": 1 << 20}
 
 
 def pattern_io(cluster, command, node="a"):
-    """Whether `read|write [-P BYTE | -s FILE] OFFSET LENGTH` succeeds, and reads that pattern."""
+    """Whether `read|write [-P BYTE | -s FILE] OFFSET LENGTH` succeeds. `read -P` checks data."""
     verb, byte, source, *sizes = COMMAND.fullmatch(command).groups()
     offset_bytes, length_bytes = (int(s.rstrip("kM")) * UNITS.get(s[-1], 1) for s in sizes)
     data = Path(source).read_bytes() if source else bytes([int(byte or 0xCD)]) * length_bytes

@@ -1,4 +1,4 @@
-"""A cluster whose daemons keep a record of what they write, and what the records must show."""
+"""A cluster of daemons with tracing and fault injection, and safety checks on their traces."""
 
 import json
 import os
@@ -46,15 +46,15 @@ window_max_kib = {WINDOW_KIB}
 [log]
 level = "debug"
 """
-"""Windows of 1 MiB, the next one announced while one is copied."""
+"""Settings for a full-speed sync: the writer announces the next 1 MiB window during each copy."""
 PACED = FAST.replace("[resync]", "[resync]\nspeed_max_kib = 16384")
-"""Each window released before the next one: 16 MiB take a second."""
+"""Settings for a sync at 16 MiB/s: writes to a window resume before the next one is suspended."""
 SLOW_COPY_MS = 40
-"""What a window takes longer, where no speed limit makes a resync last."""
+"""The delay that tests add to each sync write, so that a full-speed resync lasts long enough."""
 
 
 class ProofDaemon(Daemon):
-    """Runs :mod:`tests.cluster.faulty_daemon`."""
+    """A daemon that runs `faulty_daemon.py`. Files in its `faults` directory inject faults."""
 
     @property
     def faults(self) -> Path:
@@ -66,15 +66,15 @@ class ProofDaemon(Daemon):
         return [*around, sys.executable, "-m", "tests.cluster.faulty_daemon", *plain[3:]]
 
     def trace(self) -> list[dict[str, Any]]:
-        """All that was recorded, over all lives; the last line may be half written yet."""
+        """Return the trace of all incarnations, without a last line that is still incomplete."""
         text = (self.faults / "trace").read_text()
         return [json.loads(line) for line in text.splitlines() if line.endswith("}")]
 
     def freeze_at(self, kind: str, late_ms: int) -> None:
-        """Stop it at its next write of this kind, which is `late_ms` late when it goes on.
+        """Freeze the daemon at its next write of `kind`. After `thaw`, that write waits `late_ms`.
 
-        Returns once it stands. For writes that keep coming; for a single one, call `arm_freeze`
-        before the command that causes it, and `until_frozen` after.
+        This blocks until the daemon is frozen, so it suits recurring writes. For a single write,
+        call `arm_freeze` before the command that causes the write, and `until_frozen` after it.
         """
         self.arm_freeze(kind, late_ms)
         self.until_frozen()
@@ -92,7 +92,7 @@ class ProofDaemon(Daemon):
             time.sleep(POLL_S)
 
     def thawed(self) -> bool:
-        """Whether the write that was stopped last is on its way."""
+        """Whether the write at which the daemon last froze has been allowed to proceed."""
         last = [line["what"] for line in self.trace() if line["what"] in ("frozen", "thawed")]
         return last[-1:] == ["thawed"]
 
@@ -101,7 +101,7 @@ class ProofDaemon(Daemon):
 
 
 class ProofCluster(Cluster):
-    """Daemons of that kind, with words for what the proofs do to them."""
+    """A cluster of `ProofDaemon`s, with helpers that change arrays and wait for their states."""
 
     def _daemon(self, name: str, port: int) -> ProofDaemon:
         plain = super()._daemon(name, port)
@@ -118,7 +118,7 @@ class ProofCluster(Cluster):
         return {name: self.proof(name).nbd(array) for name in names or self.daemons}
 
     def create(self, name, images, raid_disks=2, **options):
-        """A raid1 on all living nodes, its first resync about to begin."""
+        """Create a raid1 and wait until all running nodes serve it. Extra images become spares."""
         paths = tuple(str(image) for image in images)
         spares = len(paths) - raid_disks
         args = CreateArgs(str(uuid.uuid4()), name, 1, raid_disks, paths, spares, **options)
@@ -133,14 +133,14 @@ class ProofCluster(Cluster):
 
     @contextmanager
     def changing(self, verb: Verb, array: str, device: str, via: Daemon) -> Iterator[None]:
-        """The same, begun on entry and done on exit."""
+        """Run `change` in the background during the `with` block, and wait for it at the end."""
         with ThreadPoolExecutor(1) as pool:
             done = pool.submit(self.change, verb, array, device, via)
             yield
             done.result(LIMIT_S)
 
     def stop_array(self, array: str) -> None:
-        """Once the clients that have gone are seen to be gone."""
+        """Stop the array, retrying until the daemons notice that its clients have disconnected."""
 
         def stopped() -> bool:
             try:
@@ -154,13 +154,13 @@ class ProofCluster(Cluster):
         self.until(stopped, f"array {array} is stopped")
 
     def detail(self, array: str, via: Daemon | None = None) -> ArrayDetail:
-        """The array as the writer (or `via`) sees it."""
+        """Return the array's details as `via` reports them, by default the writer."""
         daemon = via or self.writer()
         with daemon.client() as client:
             return client.ask(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
 
     def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
-        """Ask again and again; the state of a daemon is no line of its log."""
+        """Poll `reached` until it is true. Use this for states that no log line announces."""
         end_s = time.monotonic() + limit_s
         while True:
             asked_s = time.monotonic()
@@ -168,7 +168,7 @@ class ProofCluster(Cluster):
                 return
             if asked_s > end_s:
                 raise TooLongError(f"not within {limit_s} s: {what}\n{self.logs()}")
-            # A costly question is asked less often, so that it leaves the daemons their CPU time.
+            # Poll a costly condition less often, to leave CPU time for the daemons.
             time.sleep(min(max(4 * (time.monotonic() - asked_s), POLL_S), POLL_MAX_S))
 
     def _quietly(self, reached: Callable[[], bool]) -> bool:
@@ -176,14 +176,14 @@ class ProofCluster(Cluster):
             return reached()
         except RefusedError:
             raise
-        except ControlError:  # just now not there
+        except ControlError:  # The daemon is unreachable for the moment.
             return False
 
     def logs(self) -> str:
         return "\n".join(daemon.log() for daemon in self.daemons.values())
 
     def until_running(self, array: str, names: Iterable[str], limit_s: float = LIMIT_S) -> None:
-        """Until exactly these nodes are listed, and their clients are let in."""
+        """Wait until exactly these nodes are listed as running the array, and accept clients."""
         wanted = set(names)
         self.until(
             lambda: set(self.detail(array).running) == wanted and self.serving(array) == wanted,
@@ -192,7 +192,7 @@ class ProofCluster(Cluster):
         )
 
     def serving(self, array: str) -> set[str]:
-        """The nodes on which a client can connect to the array."""
+        """Return the nodes on which a client can connect to the array."""
         found = set()
         for name, path in self.sockets(array).items():
             with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as one:
@@ -202,13 +202,13 @@ class ProofCluster(Cluster):
         return found
 
     def why(self) -> str:
-        """All that waits, as the writer sees it."""
+        """Return the writer's answer to --why, with one line for each wait."""
         with self.writer().client() as client:
             found = client.ask(Verb.WHY, NoArgs(), WhyData)
         return "\n".join(f"{w.subject}: {w.reason} until {w.ends}" for w in found.waiting)
 
     def until_in_sync(self, array: str, limit_s: float = LIMIT_S) -> ArrayDetail:
-        """Until no pass is open, none is due, no slot of a dead life waits."""
+        """Wait until no sync is running or pending, and no bitmap slot awaits a resync."""
 
         def settled() -> bool:
             now = self.detail(array)
@@ -220,7 +220,7 @@ class ProofCluster(Cluster):
         return self.detail(array)
 
     def until_synced_to(self, array: str, position_sectors: int) -> Daemon:
-        """Until whoever is writer has resynced so much of it; returns the writer then."""
+        """Wait until a daemon logs that the sync has reached this position. Return the writer."""
         heard = {daemon.name: 0 for daemon in self.daemons.values()}
 
         def far_enough(line: dict[str, Any]) -> bool:
@@ -242,7 +242,7 @@ class ProofCluster(Cluster):
         return self.writer()
 
     def synced_to(self, array: str) -> int:
-        """The newest position of its resync that any daemon has told, in sectors."""
+        """Return the highest sync position that any daemon has logged, in sectors."""
         return max(
             int(line["complete_sectors"])
             for daemon in self.daemons.values()
@@ -251,7 +251,7 @@ class ProofCluster(Cluster):
         )
 
     def writer_among(self, daemons: Iterable[Daemon], limit_s: float = LIMIT_S) -> Daemon:
-        """The writer that these agree on, one of them; the others are not asked."""
+        """Wait until `daemons` agree on a writer among them. Frozen nodes can be left out."""
         asked = list(daemons)
         found: list[str] = []
 
@@ -263,12 +263,12 @@ class ProofCluster(Cluster):
         return self.daemons[found[0]]
 
 
-# --- what the records must show ------------------------------------------------------------
+# --- checks on the traces ------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Copying:
-    """What passes of one kind wrote to the members, over all nodes, in sectors of the members."""
+    """The ranges that syncs of one kind wrote from all nodes, in sectors of each member."""
 
     sectors_by_member: dict[str, list[tuple[int, int]]]
 
@@ -276,7 +276,7 @@ class Copying:
         return sum(hi - lo for lo, hi in self.sectors_by_member.get(member, ()))
 
     def covered(self, member: str) -> int:
-        """Each sector counted once."""
+        """Return how many distinct sectors of the member were written."""
         count, end = 0, 0
         for lo, hi in sorted(self.sectors_by_member.get(member, ())):
             count += max(hi - max(lo, end), 0)
@@ -284,10 +284,10 @@ class Copying:
         return count
 
     def twice(self, member: str, dirty: Iterable[tuple[int, int]] = ()) -> int:
-        """How many sectors were written more than once (each extra time counts).
+        """Return how many sector writes repeated an earlier write of the same sector.
 
-        dirty: ranges of the member whose bits may be set in a slot: the next writer copies
-        them again wherever they are, by the bitmap.
+        Repeats within the `dirty` ranges do not count. Their bits may be set in a bitmap slot, so
+        the next writer rightly copies them again, wherever they lie.
         """
         excused = sorted(dirty)
         count, end = 0, 0
@@ -305,7 +305,7 @@ def _common(one: tuple[int, int], other: tuple[int, int]) -> int:
 def chunks_of(
     blocks: Iterable[Block], made: ArrayDetail, offset_sectors: int
 ) -> set[tuple[int, int]]:
-    """The bitmap chunks that clients write to, as ranges of a member (raid1)."""
+    """Return the bitmap chunks that contain `blocks`, as sector ranges of a raid1 member."""
     assert made.bitmap is not None
     chunk, sectors = made.bitmap.chunk_sectors, BLOCK_BYTES // SECTOR_BYTES
     firsts = {block.number * sectors // chunk for block in blocks}
@@ -320,10 +320,10 @@ def assert_copied(
     blocks: Iterable[Block],
     since: dict[str, int],
 ) -> int:
-    """The whole resync was done, at most two windows of it twice at each takeover.
+    """Assert that the resync covered `target`, and repeated at most two windows per takeover.
 
-    Returns how many sectors were. A machine that stands still for longer than a lease makes a
-    takeover that the test did not mean.
+    Return the number of repeated sectors. Takeovers are counted from the traces, because a machine
+    that stalls for longer than a lease causes takeovers that the test did not intend.
     """
     daemons = list(daemons)
     done = copying(daemons, "resync", since)
@@ -336,7 +336,7 @@ def assert_copied(
 
 
 def copying(daemons: Iterable[ProofDaemon], kind: str, marks: dict[str, int]) -> Copying:
-    """What was copied by passes of this kind since the marks (lengths of the traces then)."""
+    """Return the writes of syncs of `kind` that were traced after the positions in `marks`."""
     found: dict[str, list[tuple[int, int]]] = {}
     for daemon in daemons:
         current = ""
@@ -349,12 +349,12 @@ def copying(daemons: Iterable[ProofDaemon], kind: str, marks: dict[str, int]) ->
 
 
 def marks(daemons: Iterable[ProofDaemon]) -> dict[str, int]:
-    """How long each trace is now."""
+    """Return the current length of each daemon's trace, to mark where a later check starts."""
     return {daemon.name: len(daemon.trace()) for daemon in daemons}
 
 
 def late_copies(daemon: ProofDaemon) -> int:
-    """What its sync has written since it was stopped last, before it began another one."""
+    """Return the number of sync writes since the daemon last froze or started a sync."""
     count = 0
     for line in daemon.trace():
         if line["what"] in ("frozen", "sync"):
@@ -364,7 +364,7 @@ def late_copies(daemon: ProofDaemon) -> int:
 
 
 def terms(daemons: Iterable[ProofDaemon], since: dict[str, int]) -> set[int]:
-    """The terms in which a gate was open."""
+    """Return the terms in which a write gate was open after the trace positions in `since`."""
     return {
         line["term"]
         for daemon in daemons
@@ -374,11 +374,11 @@ def terms(daemons: Iterable[ProofDaemon], since: dict[str, int]) -> set[int]:
 
 
 def assert_one_gate(daemons: Iterable[ProofDaemon]) -> int:
-    """No gate was open while another one was; returns how many terms had one.
+    """Assert that no two write gates were open at once. Return the number of terms that had one.
 
-    All daemons run on one machine, so their clocks are one clock.
+    All daemons run on one machine, so the times in their traces are comparable.
     """
-    spans: dict[int, tuple[int, int, str]] = {}  # term: first opened, open until, by whom
+    spans: dict[int, tuple[int, int, str]] = {}  # term -> (opened at ms, open until ms, node)
     for daemon in daemons:
         for line in daemon.trace():
             if line["what"] != "gate" or not line["term"]:

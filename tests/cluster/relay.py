@@ -1,4 +1,4 @@
-"""A TCP relay between test daemons on loopback that records what passes."""
+"""A TCP relay between test daemons on loopback, which records their traffic."""
 
 import select
 import socket
@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 
 @contextmanager
 def relay(port, seen: bytearray):
-    """Yields a port that forwards to `port`."""
+    """Yield a port that forwards to `port`. Traffic in both directions is appended to `seen`."""
 
     class Forward(socketserver.BaseRequestHandler):
         def handle(self):

@@ -1,7 +1,7 @@
-"""Clients of all nodes that know what every block may hold at any time.
+"""NBD clients that write on all nodes and verify every read.
 
-What a block may hold is said in :mod:`tests.blocks`. A write whose connection broke is in doubt:
-either version may be found from then on.
+`tests/blocks.py` defines the content that a read may return. If a connection breaks during a
+write, the write is in doubt: later reads may return either the old or the new version.
 """
 
 import asyncio
@@ -25,15 +25,15 @@ from tests.nbd_client import (
 )
 
 ANSWER_MAX_S = 30.0
-"""Longest wait for any one answer: held writes go on long before, or something is stuck."""
+"""The timeout of one request. Suspended writes resume much sooner, unless something is stuck."""
 RECONNECT_S = 0.05
 PAUSE_S = 0.004
-"""Between two requests of one client, so that a test leaves the machine some room."""
+"""The pause between two requests of one client, which leaves CPU time for the daemons."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """What came of it all."""
+    """The request counts of a workload, and its slowest request."""
 
     writes: int = 0
     reads: int = 0
@@ -51,10 +51,10 @@ class Tally:
 
 @dataclass(slots=True)
 class Workload:
-    """Writers and readers on each of the sockets, in a thread of their own, from enter to exit.
+    """Writing and reading clients on each socket. They run in one thread during a `with` block.
 
-    blocks: numbers of the blocks that are written, dealt out among the nodes. The image may
-    hold earlier versions: then hand over the same `known` blocks again.
+    The n-th node in name order writes the `known` blocks of owner n. If the array already holds
+    versions from an earlier workload, pass the same `known` objects again.
     """
 
     sockets: dict[str, Path]
@@ -70,7 +70,7 @@ class Workload:
     _news: threading.Condition = field(default_factory=threading.Condition)
     _done: dict[str, int] = field(default_factory=dict)
 
-    # --- from the test's thread ------------------------------------------------------------
+    # --- called in the test's thread -------------------------------------------------------
 
     def __enter__(self) -> Self:
         started = threading.Event()
@@ -93,12 +93,12 @@ class Workload:
             self.check()
 
     def check(self) -> None:
-        """Raise what the clients have found so far."""
+        """Raise ContentError if the clients have found a problem so far."""
         if self.problems:
             raise ContentError("\n".join(self.problems[:10]))
 
     def progress(self, names: Iterable[str], writes: int = 3, limit_s: float = 20.0) -> None:
-        """Wait until each of these nodes has acknowledged as many more writes."""
+        """Wait until each node in `names` has acknowledged another `writes` writes."""
         with self._news:
             wanted = {name: self._done.get(name, 0) + writes for name in names}
             done = self._news.wait_for(
@@ -111,7 +111,7 @@ class Workload:
         behind = {n: w - self._done.get(n, 0) for n, w in wanted.items()}
         assert done, f"writes do not go on within {limit_s} s, missing {behind}; {self.tally}"
 
-    # --- in the clients' thread --------------------------------------------------------------
+    # --- called in the clients' thread -------------------------------------------------------
 
     def _main(self, started: threading.Event) -> None:
         async def all_clients() -> None:
@@ -128,7 +128,7 @@ class Workload:
 
         try:
             asyncio.run(all_clients())
-        except Exception as error:  # noqa: BLE001 - shown by `check` in the test's thread
+        except Exception as error:  # noqa: BLE001 - `check` reports it in the test's thread
             self._problem(f"the clients broke: {error!r}")
 
     def _problem(self, text: str) -> None:
@@ -139,7 +139,7 @@ class Workload:
     async def _client(
         self, name: str, number: int, work: Callable[[NbdClient, random.Random], Awaitable[None]]
     ) -> None:
-        """Connect, work, connect again when the connection breaks, until the end."""
+        """Repeat `work` until the workload stops, and reconnect whenever the connection breaks."""
         rng = random.Random(f"{self.seed} {name} {number}")
         while not self._stop.is_set():
             try:
@@ -158,7 +158,7 @@ class Workload:
                 return
             except (TimeoutError, NbdRequestError) as error:
                 if isinstance(error, NbdRequestError) and error.errno == errno.ESHUTDOWN:
-                    self.tally.reconnects += 1  # the array was closed under its clients
+                    self.tally.reconnects += 1  # The array was stopped while the client used it.
                     continue
                 self._problem(f"{name}: {type(error).__name__}: {error}")
                 return
@@ -199,7 +199,7 @@ class Workload:
         return read
 
     async def _read(self, client: NbdClient, block: Block, name: str) -> None:
-        """A read that meets a write may be torn below 4 KiB: then it is no sample, read again."""
+        """Read and verify a block. Retry a torn read if a concurrent write can explain it."""
         while True:
             at_least, issued, began_s = block.acknowledged, block.issued, time.monotonic()
             async with asyncio.timeout(ANSWER_MAX_S):
@@ -218,7 +218,7 @@ class Workload:
 
 
 def verify_everywhere(sockets: dict[str, Path], known: Iterable[Block]) -> None:
-    """Read every block on every node: all that was acknowledged is there, and nothing else."""
+    """Read every block on every node, and check that it has the acknowledged or a newer version."""
     blocks = list(known)
 
     async def one(name: str) -> None:
@@ -240,7 +240,7 @@ def verify_everywhere(sockets: dict[str, Path], known: Iterable[Block]) -> None:
 
 
 def write_now(socket: Path, block: Block) -> None:
-    """One write of the test itself, acknowledged on return."""
+    """Write the block's next version, and wait for the acknowledgement."""
 
     async def write() -> None:
         async with await NbdClient.connect(socket) as client, asyncio.timeout(ANSWER_MAX_S):
