@@ -1,6 +1,6 @@
-"""A member returns by the bitmaps after the disk that held them was replaced.
+"""Bitmap-based recovery of a returning member, after the disk that held the bitmaps was replaced.
 
-Each time, one node has written and is in an abandoned stop when the new disk is attached.
+In each test, one node writes and then has the array stopped while the new disk is attached.
 """
 
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +24,7 @@ def cluster(tmp_path):
 
 
 async def write_and_stay_stopped(cluster, admin):
-    """Returns the writer, the node that stays stopped, and the third node."""
+    """Make one node write and stay in an abandoned --stop. Return writer, stopped, third node."""
     writer = cluster.writer()
     stopped, third = (daemon for daemon in cluster.living if daemon is not writer)
     async with await NbdClient.connect(stopped.nbd("r")) as client:
@@ -39,7 +39,7 @@ async def write_and_stay_stopped(cluster, admin):
 
 
 def restart_array(cluster, admin):
-    """Loses the bits that nodes have only in memory."""
+    """Stop and assemble the array, which drops any bitmap bits that exist only in memory."""
     cluster.until_running("r", "abc")
     cluster.stop_array("r")
     admin.run("a", "--assemble r")
@@ -76,7 +76,7 @@ async def test_rejoin_after_a_node_was_stopped_throughout_a_replacement(cluster,
 
 
 async def test_rejoin_after_a_node_started_again_during_a_replacement(cluster, capsys):
-    """A new writer's first commit ends the stop; the node sees it with the replacement attached."""
+    """A new writer's first commit restarts the stopped node, with the replacement attached."""
     admin, old, absent, spare = split_beside_a_spare(cluster, capsys)
     writer, stopped, third = await write_and_stay_stopped(cluster, admin)
     (stopped.faults / "cut").touch()

@@ -1,4 +1,4 @@
-"""A plain md array goes through the cluster and comes back: nothing is copied, nothing is lost."""
+"""--adopt and --release of a plain md array, which must neither copy nor lose data."""
 
 import asyncio
 import os
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 NAMES = ("a", "b", "c")
 OLD = bytes(range(256)) * 4096
-"""What the array held before it was taken in: 1 MiB."""
+"""The 1 MiB of data that the plain array holds before its adoption."""
 
 
 def stock(cluster: ProofCluster) -> PlainArray:
@@ -96,7 +96,7 @@ def test_there_and_back(tmp_path: Path) -> None:
             text = examine(array.paths[0])
             assert "State : clean" in text and "correct" in text
 
-        # And in once more, under another name: the same cluster, the same term, nothing copied.
+        # The same cluster can adopt the array again in the same term, under another name.
         done(mdcadm(cluster, "a", "--adopt", "--name=again", *array.paths))
         assert cluster.detail("again").events > superblock(images[0]).events - 1
         done(mdcadm(cluster, "a", "--release", "again"))
@@ -104,7 +104,7 @@ def test_there_and_back(tmp_path: Path) -> None:
 
 
 def test_a_cluster_without_memory_takes_in_what_the_former_one_gave_back(tmp_path: Path) -> None:
-    """How arrays get to a version that cannot read the state directories of the one before."""
+    """This is the way to move arrays to a version that cannot read the old state directories."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(name, 16) for name in ("one", "two")]
@@ -129,7 +129,7 @@ def test_a_cluster_without_memory_takes_in_what_the_former_one_gave_back(tmp_pat
 
 
 def test_the_writer_dies_while_it_takes_in_and_gives_back(tmp_path: Path) -> None:
-    """Frozen before a superblock and killed there: the next writer finishes what was begun."""
+    """The writer is killed just before a superblock write, and its successor finishes the job."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         array = stock(cluster)
@@ -185,7 +185,7 @@ def test_what_cannot_be_adopted_says_why_and_changes_nothing(tmp_path: Path) -> 
 
 
 def test_a_disk_from_before_the_release_is_no_fork(tmp_path: Path) -> None:
-    """Its last commit shows a failure that the adopted array has no record of."""
+    """The disk's last commit shows a member failure that the adopted array has no record of."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         kept, back, old = (str(cluster.image(f"d{n}", 24)) for n in range(3))

@@ -1,7 +1,7 @@
-"""Mistakes and accidents: each ends in one clear message and an exit code, with nothing changed.
+"""User errors and accidents, which must end in one clear message and an exit code.
 
-"Nothing" is taken at its word: after a refusal every image is the same, byte for byte, and every
-node tells the same of every array. What is waited for is an event, an answer or an end.
+A refused command must change nothing. Afterwards, the images have the same data, and each node
+reports the same details of every array.
 """
 
 import hashlib
@@ -35,12 +35,12 @@ MIB = 8
 HOUR_MS = 3_600_000
 
 
-# --- words ---------------------------------------------------------------------------------------
+# --- helpers -------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Said:
-    """What a command came to."""
+    """The exit code, stdout and stderr lines of an mdcadm command."""
 
     code: int
     out: str
@@ -48,10 +48,10 @@ class Said:
 
     @property
     def message(self) -> str:
-        """The one message of a command that failed; what it said while it waited is no message."""
+        """The single error message of a failed command, ignoring its progress messages."""
         final = [line for line in self.messages if ": waiting: " not in line]
         if any(line.startswith("Continue creating array? ") for line in final):
-            final = ["; ".join(final)]  # why it asks, what, and that nobody has answered
+            final = ["; ".join(final)]  # An unanswered question and its reason are one message.
         assert len(final) == 1, self.messages
         assert "Traceback" not in final[0]
         return final[0]
@@ -63,7 +63,6 @@ def mdcadm_of(daemon: Daemon, *words: str, socket_path: Path | None = None) -> l
 
 
 def mdcadm(daemon: Daemon, *words: str) -> Said:
-    """Run it to its end."""
     done = subprocess.run(
         mdcadm_of(daemon, *words), capture_output=True, text=True, timeout=LIMIT_S, check=False
     )
@@ -71,21 +70,20 @@ def mdcadm(daemon: Daemon, *words: str) -> Said:
 
 
 def create(daemon: Daemon, name: str, *images: Path) -> Said:
-    """Without a resync: the bits of one would be cleared in the bitmaps seconds later."""
+    """Create a raid1 without a resync, whose bitmap bits would change the images seconds later."""
     words = ("--create", name, "-l1", f"-n{len(images)}", "--assume-clean")
     return mdcadm(daemon, *words, *(str(image) for image in images))
 
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """All that must not change."""
+    """The image digests and per-node array details that a refused command must not change."""
 
     images: dict[str, str]
     arrays: dict[str, tuple[ArrayDetail, ...]]
 
 
 def picture(cluster: Cluster) -> Picture:
-    """Every image's content, and all arrays as told by every living node."""
     files = sorted(path for path in cluster.images.iterdir() if path.is_file())
     arrays = {daemon.name: arrays_of(daemon) for daemon in cluster.living}
     members = {m.path for told in arrays.values() for array in told for m in array.members}
@@ -94,14 +92,14 @@ def picture(cluster: Cluster) -> Picture:
 
 
 def content(image: Path, *, member: bool) -> str:
-    """All of it; of a member what does not change by itself: each minute brings a new commit."""
+    """Return a digest of the image. For a member, omit metadata that periodic commits change."""
     kept = replace(superblock(image), events=0, utime=0) if member else None
     data = data_area(image) if member else repr(written(image)).encode()
     return f"{kept} {hashlib.sha256(data).hexdigest()}"
 
 
 def arrays_of(daemon: Daemon) -> tuple[ArrayDetail, ...]:
-    """As --detail tells them, but for what passes by itself: commits, the reasons of waiting."""
+    """Return the --detail data of all arrays, without the fields that change by themselves."""
     told = (detail(daemon, name) for name in names(daemon))
     return tuple(
         array._replace(waiting=(), problems=(), serving=(), events=0, updated_s=0) for array in told
@@ -119,7 +117,7 @@ def names(daemon: Daemon) -> list[str]:
 
 
 def in_sync(daemon: Daemon, name: str) -> None:
-    assert mdcadm(daemon, "--wait", name).code in (0, 1)  # 1: it had been done
+    assert mdcadm(daemon, "--wait", name).code in (0, 1)  # 1 means that no sync was running.
 
 
 def states(daemon: Daemon, name: str) -> list[str]:
@@ -135,13 +133,13 @@ def others_than(cluster: Cluster, one: Daemon) -> list[Daemon]:
 
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes, array `taken` in sync over i0 and i1, and images of all bad kinds."""
+    """Three nodes with the array `taken` on i0 and i1, and various unsuitable images."""
     with ProofCluster(tmp_path_factory.mktemp("lab")) as cluster:
         cluster.start_all()
         writer = cluster.writer()
         images = [cluster.image(f"i{leg}", MIB) for leg in range(2)]
         assert create(writer, "taken", *images).code == 0
-        cluster.until_running("taken", cluster.daemons)  # who came late changes what is told of it
+        cluster.until_running("taken", cluster.daemons)  # A late join would change the details.
         for name in ("free", "free2", "ext4", "foreign", "cluster", "damaged"):
             cluster.image(name, 2 * MIB)
         cluster.image("small", 1)
@@ -167,11 +165,11 @@ def put(image: Path, offset_bytes: int, data: bytes) -> None:
 
 CREATE = "--create new -l1 -n2 {free} "
 REFUSED = [
-    # too small
+    # The device is too small.
     (CREATE + "{small}", 1, ("{small}", "too few", "bytes are needed")),
     ("taken --add {small}", 1, ("{small} is too small", "K are missing")),
     (CREATE + "{free2} --size 1G", 1, ("too small", "K are missing")),
-    # of another array: ours, a plain one of mdadm, another cluster's, a damaged one
+    # The device holds other data, or is not a member of the named array.
     (CREATE + "{i0}", 1, ("{i0} is a member of array taken", "run mdcadm taken --fail")),
     (CREATE + "{i0} --force", 1, ("{i0} is a member of array taken",)),
     ("taken --add {i0}", 1, ("{i0} is already a member (in sync",)),
@@ -182,29 +180,29 @@ REFUSED = [
     (CREATE + "{ext4}", 1, ("{ext4} appears to contain an ext2fs file system", "--force")),
     ("taken --re-add {foreign}", 1, ("{foreign}", "not a member of array taken")),
     ("taken --fail {free}", 1, ("{free} is not a member of array taken",)),
-    # a name taken, or of nothing
+    # The array name is taken, or does not exist.
     ("--create taken -l1 -n2 {free} {free2}", 1, ("cannot create taken", "name is taken")),
     ("--create /dev/md/taken -l1 -n2 {free} {free2}", 1, ("name is taken",)),
     ("--stop nothing", 1, ("no array nothing", "its arrays are: taken")),
     ("nothing --fail {i0}", 1, ("no array nothing",)),
-    # assembled under a wrong name, or with members of another array
+    # --assemble gets a wrong name, or devices that are not members of the array.
     ("-A wrong {i0} {i1}", 1, ("no array wrong", "member of array taken", "--assemble taken")),
     ("-A taken {i0} {free}", 1, ("{free} is not a member of array taken: it has no superblock",)),
     ("-A taken {i0} {cluster}", 1, ("it is a member of array east:data (", "of a cluster")),
     ("-A taken {damaged} {i0}", 1, ("{damaged} is not a member", "damaged md metadata")),
-    # named twice
+    # One device is given twice.
     (CREATE + "{free}", 2, ("{free} is given twice",)),
     (CREATE + "{sym}", 1, ("{sym} is the same device as {free}: it is named twice",)),
     (CREATE + "{hard}", 1, ("{hard} is the same device as {free}: it is named twice",)),
     (CREATE + "{images}/../images/free", 1, ("the same device as {free}",)),
-    # nothing, or nothing of use
+    # The path does not exist, or is neither a device nor a regular file.
     (CREATE + "{images}/none", 1, ("{images}/none", "No such file or directory")),
     (CREATE + "{images}", 1, ("neither a block device nor a regular file",)),
     (CREATE + "{fifo}", 1, ("neither a block device nor a regular file",)),
-    # several changes, of which only the last is wrong
+    # Only the last of several changes is invalid.
     ("taken --fail {i0} --remove {i0} --add {images}/none", 1, ("{images}/none", "No such file")),
     ("taken --fail {i0} {i1}", 1, ("cannot set {i1} faulty", "last copy in sync")),
-    # what would lose data
+    # The member is still in use, or the node does not exist.
     ("taken --remove {i0}", 1, ("hot remove failed", "run mdcadm taken --fail")),
     ("--transfer nobody", 1, ("nobody",)),
 ]
@@ -225,7 +223,7 @@ def test_a_refused_command_says_why_once_and_changes_nothing(
     assert picture(lab) == before
 
 
-# --- clusterips ----------------------------------------------------------------------------------
+# --- invalid clusterips files --------------------------------------------------------------------
 
 CLUSTERIPS = [
     ("127.0.0.1:1 a\n127.0.0.1:1 b\n", ("clusterips:2:1:", "127.0.0.1:1", "line 1")),
@@ -259,7 +257,7 @@ def test_wrong_and_duplicate_addresses_are_all_told_and_nothing_is_made(
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes and array `r` in sync over i0 and i1. It never starts degraded by itself."""
+    """Three nodes with the array `r` on i0 and i1. The array never starts degraded by itself."""
     with Cluster(tmp_path, settings="[policy]\ndegraded_wait_ms = 600000\n") as cluster:
         cluster.start_all()
         writer = cluster.writer()
@@ -268,7 +266,7 @@ def pair(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def nbd(daemon: Daemon, *commands: str) -> str:
-    """What qemu-io prints; it must end well."""
+    """Run qemu-io commands on the array `r`, assert that they succeed, and return the output."""
     words = [word for command in commands for word in ("-c", command)]
     place = f"nbd+unix:///?socket={daemon.base}/run/nbd/r.sock"
     done = subprocess.run(
@@ -338,14 +336,14 @@ def test_a_member_missing_at_the_start_is_named_and_a_degraded_start_is_asked_fo
 
 
 def test_a_full_state_directory_of_one_node_is_told_and_harms_no_other(tmp_path: Path) -> None:
-    """It can promise nothing and has no vote; the others go on, and its clients are served."""
+    """The full node cannot persist a vote and refuses commands, while the others keep a writer."""
     with Cluster(tmp_path) as cluster:
         cluster.start_all()
         full = cluster.writer()
         others = others_than(cluster, full)
         room_bytes = (full.state_dir / "journal").stat().st_size + 10
         resource.prlimit(full.pid, resource.RLIMIT_FSIZE, (room_bytes, resource.RLIM_INFINITY))
-        for target in others:  # each is a promise that `full` cannot keep
+        for target in others:  # Each transfer starts a term that `full` cannot persist.
             assert mdcadm(target, "--transfer", target.name).code == 0
             assert cluster.writer() is target
         line = full.until("state_directory_failed")
@@ -359,7 +357,7 @@ def test_a_full_state_directory_of_one_node_is_told_and_harms_no_other(tmp_path:
         assert sum(line["event"] == "state_directory_failed" for line in full.lines) == 1
 
 
-# --- names ---------------------------------------------------------------------------------------
+# --- array names ---------------------------------------------------------------------------------
 
 
 def test_a_word_like_md5_is_the_array_of_that_number_or_of_that_name(tmp_path: Path) -> None:
@@ -375,13 +373,13 @@ def test_a_word_like_md5_is_the_array_of_that_number_or_of_that_name(tmp_path: P
         assert mdcadm(daemon, "--detail", "md5").out.startswith("/dev/md5:\n")
 
 
-# --- identities ----------------------------------------------------------------------------------
+# --- copied node identities ----------------------------------------------------------------------
 
 
 def copy_of(cluster: Cluster, original: Daemon) -> Daemon:
-    """A daemon `z` at a port of its own with the original's state directory, copied."""
+    """Add a daemon `z` that has its own port and a copy of the state directory of `original`."""
     copy = cluster._daemon("z", free_ports(1)[0])
-    # The daemon runs on, so its temporary files come and go.
+    # The original daemon is still running, so its temporary files can vanish during the copy.
     shutil.copytree(original.state_dir, copy.state_dir, ignore=shutil.ignore_patterns(".*.new"))
     cluster.daemons["z"] = copy
     cluster.write_clusterips()
@@ -402,8 +400,7 @@ def test_a_copied_state_directory_is_found_out_by_the_process_lock(tmp_path: Pat
 
 
 def test_a_copied_state_directory_elsewhere_does_not_start(tmp_path: Path) -> None:
-    """Another lock directory stands for another machine, one that was made by cloning: while the
-    original is away it would vote in its place."""
+    """A cloned machine, simulated by another lock directory, must not vote for the original."""
     with Cluster(tmp_path) as cluster:
         cluster.start_all()
         writer = cluster.writer()
@@ -420,7 +417,7 @@ def test_a_copied_state_directory_elsewhere_does_not_start(tmp_path: Path) -> No
         assert cluster.writer() is writer
 
 
-# --- clocks --------------------------------------------------------------------------------------
+# --- clocks that jump ----------------------------------------------------------------------------
 
 CLOCKS = """
 import os, random, sys, time
@@ -434,11 +431,11 @@ time.time = lambda: random.uniform(0, 4e9)
 from mdcluster.daemon import main
 sys.exit(main.main())
 """
-"""A daemon whose wall clock is never the same, and whose CLOCK_BOOTTIME jumps when told so."""
+"""A script that runs a daemon with a random wall clock, and a CLOCK_BOOTTIME that can jump."""
 
 
 class OddClockDaemon(Daemon):
-    """Its clock jumps an hour ahead while the file `jump` is there, as after a suspend."""
+    """A daemon whose boot clock is an hour ahead while `jump` exists, as after a system suspend."""
 
     @property
     def jump(self) -> Path:
@@ -457,7 +454,7 @@ class OddClockCluster(Cluster):
 
 
 def test_clocks_that_jump_cost_an_election_at_most(tmp_path: Path) -> None:
-    """Wall clocks that show any time at all, all along; then the writer's own clock jumps."""
+    """All wall clocks return random times throughout. Then the writer's boot clock jumps ahead."""
     with OddClockCluster(tmp_path) as cluster:
         cluster.start_all()
         writer = cluster.writer()
@@ -490,7 +487,7 @@ def test_commands_to_a_node_without_quorum_are_refused_in_time(pair: Cluster) ->
         ("--create", "new", "-l1", "-n2", *map(str, free)),
         ("--stop", "r"),
     )
-    with ThreadPoolExecutor(len(commands)) as pool:  # each is patient: an election takes a while
+    with ThreadPoolExecutor(len(commands)) as pool:  # Each command first waits for an election.
         for said in pool.map(lambda words: mdcadm(survivor, *words), commands):
             assert said.code == 1
             assert "no quorum: 1 of 3 voters reachable" in said.message
@@ -499,11 +496,11 @@ def test_commands_to_a_node_without_quorum_are_refused_in_time(pair: Cluster) ->
     assert "no quorum" in mdcadm(survivor, "--why").out
 
 
-# --- clients that die, and come again ------------------------------------------------------------
+# --- killed clients and repeated requests --------------------------------------------------------
 
 
 class Relay:
-    """Stands between mdcadm and its daemon for one request: to know it, and to end the client."""
+    """A fake control socket that captures one request from mdcadm, and then kills the client."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -513,7 +510,7 @@ class Relay:
         self._server.settimeout(LIMIT_S)
 
     def take(self, client: "subprocess.Popen[bytes]") -> bytes:
-        """The request of the client, which is killed (SIGKILL) before any answer."""
+        """Return the client's request, after killing the client without a reply."""
         with self._server, self._server.accept()[0] as connection:
             connection.settimeout(LIMIT_S)
             line = b""
@@ -525,21 +522,21 @@ class Relay:
 
 
 def request_of_killed(daemon: Daemon, *words: str) -> bytes:
-    """What mdcadm sent for this command; the daemon has not seen it yet."""
+    """Return the request that mdcadm sends for this command, without letting the daemon see it."""
     relay = Relay(daemon.base / "relay.sock")
     client = subprocess.Popen(mdcadm_of(daemon, *words, socket_path=relay.path))
     return relay.take(client)
 
 
 def send_and_vanish(daemon: Daemon, data: bytes) -> None:
-    """As a client that died right after its last byte had left it."""
+    """Send `data` and disconnect, like a client that dies right after sending."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.connect(str(daemon.socket))
         sock.sendall(data)
 
 
 def send_again(daemon: Daemon, line: bytes) -> tuple[str, str]:
-    """The same request once more, with the same proposal id, to its final answer."""
+    """Resend a request with its original proposal ID. Return the final reply's state and text."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(LIMIT_S)
         sock.connect(str(daemon.socket))
@@ -552,7 +549,7 @@ def send_again(daemon: Daemon, line: bytes) -> tuple[str, str]:
 
 
 def test_a_client_killed_in_the_middle_leaves_all_or_nothing(lab: Cluster) -> None:
-    """Half a request is none; a whole one is carried out, once, however often it is repeated."""
+    """A truncated request is ignored. A complete request runs once, however often it is sent."""
     daemon = next(one for one in lab.living if one is not lab.writer())
     images = [lab.image(f"k{leg}", MIB) for leg in range(2)]
     words = ("--create", "killed", "-l1", "-n2", *map(str, images))
@@ -563,7 +560,7 @@ def test_a_client_killed_in_the_middle_leaves_all_or_nothing(lab: Cluster) -> No
     assert picture(lab) == before
 
     send_and_vanish(daemon, line)
-    assert send_again(daemon, line)[0] == "done"  # waits for the first one's end
+    assert send_again(daemon, line)[0] == "done"  # This waits for the first request to finish.
     once = detail(daemon, "killed")
     for other in lab.living:
         state, _ = send_again(other, line)
@@ -572,13 +569,13 @@ def test_a_client_killed_in_the_middle_leaves_all_or_nothing(lab: Cluster) -> No
         assert names(other).count("killed") == 1
     assert set(once.running) == set(lab.daemons)
     in_sync(daemon, "killed")
-    said = mdcadm(daemon, *words)  # a proposal of its own: this is a second array of that name
+    said = mdcadm(daemon, *words)  # A new command has a new proposal ID, so it is not a repeat.
     assert said.code == 1
     assert "name is taken" in said.message
 
 
 def test_a_repeated_proposal_is_executed_once_across_a_takeover(pair: Cluster) -> None:
-    """The id stands in the commit: another node and another writer know it too."""
+    """The proposal ID is part of the commit, so other nodes and later writers recognise it too."""
     writer = pair.writer()
     asked, _ = others_than(pair, writer)
     image = pair.image("spare", MIB)
@@ -596,4 +593,4 @@ def test_a_repeated_proposal_is_executed_once_across_a_takeover(pair: Cluster) -
     asked.ask(Verb.ADD, args)
     again = detail(asked, "r")
     assert len(again.members) == 3
-    assert again.events & 0xFFFFFFFF <= (events & 0xFFFFFFFF) + 8  # recommits and joins, no adds
+    assert again.events & 0xFFFFFFFF <= (events & 0xFFFFFFFF) + 8  # allows for recommits and joins

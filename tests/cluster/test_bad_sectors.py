@@ -22,7 +22,7 @@ def mark(admin, name):
 
 
 def spoil(admin, leg, mib):
-    """The first 4 KiB of this MiB of the array; the file is gone once they are written."""
+    """Make 4 KiB at array offset `mib` unreadable. The returned file vanishes on an overwrite."""
     image = admin.legs[leg]
     path = mark(admin, f"bad-{image.name}-{superblock(image).data_offset_sectors + mib * 2048}")
     path.touch()
@@ -103,7 +103,7 @@ def test_a_write_to_a_full_pool_fails_alone(admin):
         mark(admin, f"full-{leg.name}").write_text(str(superblock(leg).data_offset_sectors + 8192))
     for node in "bca":
         assert not pattern_io(admin.cluster, "write 5M 4k", node)
-        # A node that drops the other member before it has applied this failure leaves the array.
+        # Wait for this failure to be applied, or a node that drops the other member would leave.
         admin.cluster.until(lambda: all("faulty" in admin(n, "-D", "r") for n in "abc"), "applied")
     admin.until_all_show("degraded")
     assert all("No space left on device" in admin(node, "--why") for node in "abc")
@@ -117,7 +117,7 @@ def test_enlarged_disks_are_used_beyond_the_reach_of_the_bitmap(admin):
     assert "unchanged" in admin("b", "--grow", "r", "--size=max")
     for leg in admin.legs[:2]:
         os.truncate(leg, 160 * MIB)
-    admin("b", "--grow", "r", "--bitmap=none")  # as a daemon leaves it that dies after one step
+    admin("b", "--grow", "r", "--bitmap=none")  # as if a daemon had died midway through --grow
     assert "--bitmap-chunk" in admin("b", "--grow", "r", "--size=max", code=1)
     admin("b", "--grow", "r", "--bitmap-chunk=4K")
     admin("b", "--grow", "r", "--size=max")
@@ -131,7 +131,7 @@ def test_enlarged_disks_are_used_beyond_the_reach_of_the_bitmap(admin):
 
 
 def test_a_re_add_saves_what_it_overwrites(admin):
-    """The member missed a write to that bitmap chunk, so its copy of the sector may be outdated."""
+    """The member missed a write to the bad sector's bitmap chunk, so its copy may be outdated."""
     cluster, legs = admin.cluster, admin.legs
     admin.create()
     admin("b", "r", "--fail", legs[1])

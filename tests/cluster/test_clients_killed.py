@@ -1,7 +1,7 @@
-"""Clients that are killed (SIGKILL) at any moment of a change: it is made on all nodes, or on none.
+"""Clients that are killed during a change, which must then take effect on all nodes or on none.
 
-The moments are drawn within the time that the command takes; a change that was made is not made
-again by who asks once more, with the same id or as a new command.
+SIGKILL comes at a random moment within the command's usual duration. Repeating the command, with
+the same proposal ID or a new one, must not apply the change twice.
 """
 
 import random
@@ -22,18 +22,18 @@ pytestmark = pytest.mark.cluster
 IMAGE_MIB = 13
 SEED = 20240
 ROUNDS = 3
-"""Of each pair of commands, that undo one another."""
+"""How often the test kills a client for each pair of a command and its inverse."""
 State = tuple[object, ...]
 
 
 def state_of(array: ArrayDetail) -> State:
-    """What changes by commands alone."""
+    """Return the parts of an array's state that only commands can change."""
     members = tuple((m.path, m.state.value == "faulty") for m in array.members)
     return array.raid_disks, array.readonly, bool(array.paused_s), bool(array.running), members
 
 
 def agreed(cluster: ProofCluster) -> State:
-    """The state that all nodes tell, once all have applied the same and nothing is copied."""
+    """Wait until all nodes have applied the same commit and no sync runs. Return the state."""
 
     def same() -> bool:
         found = [cluster.detail("r", daemon) for daemon in cluster.living]
@@ -45,13 +45,13 @@ def agreed(cluster: ProofCluster) -> State:
 
 def killed(daemon: Daemon, after_s: float, *words: str) -> None:
     client = subprocess.Popen(mdcadm_of(daemon, *words), stderr=subprocess.DEVNULL)
-    time.sleep(after_s)  # the moment is what is tried here, not waited for
+    time.sleep(after_s)  # The sleep picks the moment of the kill, and waits for no condition.
     client.kill()
     client.wait(LIMIT_S)
 
 
 def done(daemon: Daemon, *words: str) -> float:
-    """How long it took, in seconds."""
+    """Run a command that must succeed, and return its duration in seconds."""
     began_s = time.monotonic()
     said = mdcadm(daemon, *words)
     assert said.code == 0, said
@@ -77,14 +77,14 @@ def test_all_or_nothing_at_any_moment(tmp_path: Path) -> None:
                 assert agreed(cluster) == before, back
                 killed(rng.choice(cluster.living), rng.uniform(0, took_s), *there)
                 assert agreed(cluster) in (before, after), there
-                done(rng.choice(cluster.living), *there)  # a command of its own
+                done(rng.choice(cluster.living), *there)  # The retry has a new proposal ID.
                 assert agreed(cluster) == after, there
             done(cluster.living[0], *back)
             assert agreed(cluster) == before, back
 
 
 def test_both_changes_of_a_request_or_none(tmp_path: Path) -> None:
-    """A device is added, and the array grows, though the client is gone after the first."""
+    """--grow --add makes two changes. Both must happen, even if the client dies between them."""
     rng = random.Random(SEED)
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images = started(cluster)
@@ -114,7 +114,7 @@ def test_a_request_whose_last_change_is_refused_changes_nothing(tmp_path: Path) 
 
 
 def started(cluster: ProofCluster) -> list[Path]:
-    """Three images, the array r over the first two of them, in sync."""
+    """Start the cluster, and return three images. The first two form the in-sync array `r`."""
     cluster.start_all()
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(3)]
     cluster.create("r", images[:2])
@@ -123,7 +123,7 @@ def started(cluster: ProofCluster) -> list[Path]:
 
 
 def vanish(daemon: Daemon, line: bytes, after_s: float) -> None:
-    """As a client that was killed so long after its request had left it."""
+    """Send a request and disconnect after `after_s`, like a client that is killed."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.connect(str(daemon.socket))
         sock.sendall(line)

@@ -1,7 +1,7 @@
-"""The whole cluster stopped and started again, each time without another node or member.
+"""Restarts of the whole cluster, each with a different node or member missing.
 
-Before each stop a member has failed and the clients have written on, so that a member with older
-versions of their blocks lies around. It must never be what they read.
+Before each stop, a member fails and the clients keep writing, so that member holds stale data.
+After the restart, no client may ever read the stale data.
 """
 
 import os
@@ -28,7 +28,7 @@ NAMES = ("a", "b", "c")
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """How it stops, and what is not there when it starts again. Images: 0 good, 1 good, 2 stale."""
+    """How the cluster stops, and which node or image is then missing. Image 2 is the stale one."""
 
     kill: bool
     node: str = ""
@@ -47,7 +47,7 @@ CASES = [
 
 
 class Story:
-    """One array of three mirrors through all cases."""
+    """A three-way mirror, with the steps that the cold start tests share."""
 
     def __init__(self, cluster: ProofCluster) -> None:
         self.cluster = cluster
@@ -57,7 +57,7 @@ class Story:
         cluster.until_in_sync("r")
 
     def write(self) -> None:
-        """Every block a few times on average, all acknowledged."""
+        """Write every block a few times on average, and wait for the acknowledgements."""
         with Workload(self.cluster.sockets("r"), self.blocks) as load:
             load.progress(NAMES, writes=100)
 
@@ -69,7 +69,7 @@ class Story:
             assert_holds(stale, self.blocks)
 
     def stop_all(self, *, kill: bool) -> None:
-        """At once, as far as signals go."""
+        """Signal all daemons before waiting for any, so that they stop almost simultaneously."""
         for daemon in self.cluster.living:
             daemon.signal(signal.SIGKILL if kill else signal.SIGTERM)
         for daemon in self.cluster.daemons.values():
@@ -81,7 +81,7 @@ class Story:
         self.cluster.until_running("r", names)
 
     def repair(self) -> None:
-        """Take all back in that were left behind."""
+        """Re-add all faulty members, and wait until they are in sync."""
         self.cluster.change(Verb.READD, "r", "faulty")
         in_sync = self.cluster.until_in_sync("r")
         assert [member.state for member in in_sync.members] == ["in_sync"] * 3
@@ -144,7 +144,7 @@ def test_nothing_is_served_while_only_the_stale_member_is_there(tmp_path: Path) 
 
 
 def test_an_old_copy_of_a_member_is_refused(tmp_path: Path) -> None:
-    """As after a disk was restored from a snapshot: the commits count it as in sync."""
+    """A disk is restored from a snapshot, while the committed state still lists it as in sync."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         story = Story(cluster)
@@ -163,7 +163,7 @@ def test_an_old_copy_of_a_member_is_refused(tmp_path: Path) -> None:
         )
         cluster.until_running("r", NAMES)
         verify_everywhere(cluster.sockets("r"), story.blocks)
-        for verb in (Verb.REMOVE, Verb.ADD):  # --re-add takes no old copy
+        for verb in (Verb.REMOVE, Verb.ADD):  # --re-add would refuse an old copy.
             cluster.change(verb, "r", str(story.images[0]))
         story.repair()
         verify_everywhere(cluster.sockets("r"), story.blocks)

@@ -1,4 +1,4 @@
-"""The repair after a crash, with real daemons that take every node for one of the kernel driver."""
+"""The repair after a crash, with real daemons that treat every node as a kernel driver host."""
 
 import json
 import sys
@@ -30,7 +30,7 @@ def test_it_yields_to_commands_and_survives_the_writer(tmp_path, monkeypatch):
         images = [cluster.image(f"d{n}", 48) for n in range(2)]
         cluster.mdcadm(NEW, "a", "-CR", "/dev/md/r", "-l1", "-n2", "--assume-clean", *images)
         cluster.mdcadm(NEW, "a", "--transfer", "a")
-        with open(images[1], "r+b") as image:  # a write that has overtaken its bit
+        with open(images[1], "r+b") as image:  # Simulate a write that landed before its bitmap bit.
             image.seek(read_member(str(images[1])).superblock.data_offset_sectors * 512 + (9 << 20))
             image.write(b"torn" * 1024)
         cluster["c"].kill()

@@ -1,6 +1,6 @@
-"""Each cure of `--why` and TROUBLESHOOTING.md: cause the trouble, run the cure, read the data.
+"""The cures of --why and TROUBLESHOOTING.md. Each case causes a fault, cures it and reads the data.
 
-tests/unit/test_cures.py fails until a new cause has a case here, or an entry in `ELSEWHERE`.
+`tests/unit/test_cures.py` fails until a new cause has a case here, or an entry in `ELSEWHERE`.
 """
 
 import json
@@ -31,7 +31,7 @@ ELSEWHERE = {
     "The old cluster returns": "cluster/test_old_site.py::test_the_old_site_boots",
     "requests": "cluster/test_evidence.py::test_a_last_copy_is_unplugged",
     "slow": "cluster/test_evidence.py::test_a_slow_path_is_told_from_a_slow_disk",
-    # The kernel driver alone has these.
+    # These cases occur only with the kernel driver.
     "path": "vm/test_sites.py::test_an_outage_fails_no_member",
     "ungated": "vm/test_upgrade.py::test_running_arrays_get_error_gates_without_a_resync",
     "catching_up": "vm/test_proofs.py::test_daemon_killed_and_restarted",
@@ -50,7 +50,7 @@ def cures(*topics):
 
 
 def until_causes(admin, node, *causes):
-    """All at once, in --why or among the cluster's problems."""
+    """Wait until `node` reports all `causes` at once, in --why or among the cluster's problems."""
 
     def named():
         found = {wait.cause for wait in admin.cluster[node].status().problems}
@@ -60,7 +60,7 @@ def until_causes(admin, node, *causes):
 
 
 def roles(admin):
-    """The writer, then the others."""
+    """Return the three daemons, with the writer first."""
     writer = admin.cluster.writer().name
     return [admin.cluster.proof(name) for name in (writer, *"abc".replace(writer, ""))]
 
@@ -91,7 +91,7 @@ def fault(daemon, name, text=""):
 
 @contextmanager
 def command(daemon, *words):
-    """It waits while the block runs, and must succeed afterwards."""
+    """Run mdcadm in the background during the `with` block, then assert that it succeeds."""
     program = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={daemon.socket}"]
     with subprocess.Popen([*program, *map(str, words)], stderr=subprocess.PIPE) as client:
         try:
@@ -194,7 +194,7 @@ def a_daemon_does_not_start(admin):
     daemon.start()
 
     def seen_by_a():
-        """Not as a report from b, which may reconnect first: a admits only whom it hears."""
+        """Ignore reports from node b, which may reconnect first. Node a must itself hear node c."""
         return "vote" in [
             one["cause"] for one in json.loads(admin("a", "--why", "--json"))["waiting"]
         ]
@@ -211,7 +211,7 @@ def a_node_is_silent(admin):
     until_causes(admin, other.name, "answer")
     with command(other, "r", "--fail", admin.legs[1]):
         until_causes(admin, other.name, "fencing", "unreleased", "apply")
-        shutil.rmtree(admin.cluster.base / "lock")  # nothing will prove that it has ended
+        shutil.rmtree(admin.cluster.base / "lock")  # No process lock can now prove the node dead.
         silent.kill()
         admin.cure(other.name, "fencing")
     assert pattern_io(admin.cluster, "write -P 7 0 64k", writer.name)
@@ -251,7 +251,7 @@ def state_directories_are_outdated_or_lost(admin):
         daemon.kill()
         shutil.copytree(daemon.state_dir, daemon.base / "backup")
     cluster.start_all()
-    cluster.raise_term(by=5)  # more than the restored nodes may spend on elections
+    cluster.raise_term(by=5)  # The restored nodes must not reach this term by their own elections.
     for change in ("--add", "--remove") * 2:
         admin("a", "r", change, admin.legs[2])
     for daemon in cluster.living:
@@ -307,7 +307,7 @@ def the_last_copy_is_bad(admin):
     admin.cure("a", "degraded")
     cluster.until_in_sync("r")
     assert pattern_io(cluster, "write -P 9 5M 4k", "c") and pattern_io(cluster, "read -P 9 5M 4k")
-    cluster["c"].stop()  # it would report the error for a minute
+    cluster["c"].stop()  # Without a restart, the node would report the I/O error for a minute.
     cluster["c"].start()
     healed(admin)
 
@@ -354,7 +354,7 @@ def a_node_has_left(admin):
 
 @contextmanager
 def release_waiting_for(admin, *lost):
-    """These members vanish once --release is committed. Yields the node on which it waits."""
+    """Hide the `lost` members once --release is committed. Yield the node that runs the command."""
     writer, other, _ = roles(admin)
     with ExitStack() as stack:
         with fault(writer, "refuse-superblocks", " ".join(leg.name for leg in lost)):
@@ -478,7 +478,7 @@ def md_hangs(admin):
     with fault(hung, "hang-hold"):
         admin(writer.name, "r", "--fail", admin.legs[1], "--add", admin.legs[2])
         until_causes(admin, hung.name, "md_hangs")
-        hung.kill()  # the embedded driver's reboot
+        hung.kill()  # For the embedded driver, a restart of the daemon equals a reboot.
     hung.start()
 
 

@@ -1,4 +1,4 @@
-"""mdcadm --doctor names each planted misconfiguration; --report, --fence-drill, --sync-speed."""
+"""mdcadm --doctor with planted misconfigurations, and --report, --fence-drill and --sync-speed."""
 
 import json
 import tarfile
@@ -57,7 +57,7 @@ def cluster(tmp_path):
 
 
 def doctor(daemon):
-    """(exit code, findings as "severity topic nodes: text")."""
+    """Return the exit code of --doctor, and its findings as lines "severity topic nodes: text"."""
     done = mdcadm(daemon, "--doctor", "--json")
     document = json.loads(done.stdout)
     schemas.check("doctor", document)

@@ -1,4 +1,4 @@
-"""--dry-run: told from the real planner, on any node, and nothing is changed by it."""
+"""--dry-run, which must describe the real plan on any node and change nothing."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ def said(capsys: pytest.CaptureFixture[str]) -> "Said":
 
 
 class Said:
-    """One command after the other, and what each printed."""
+    """Runs mdcadm in the test's process, and returns its exit code, stdout and stderr."""
 
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         self._capsys = capsys

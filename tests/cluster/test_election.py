@@ -1,4 +1,4 @@
-"""Real processes: who is writer, when one dies or freezes, and what a daemon refuses."""
+"""Elections among real daemons that die or freeze, and the errors that prevent a daemon's start."""
 
 import contextlib
 import os
@@ -20,13 +20,13 @@ from tests.cluster.test_dry_run import Said
 pytestmark = pytest.mark.cluster
 
 TAKEOVER_S = 5.0
-"""Generous for a loaded test machine; the benches measure the usual 0.7 s."""
+"""The time limit for a takeover. It is generous, because test machines are often loaded."""
 FULL_BYTES = len(HEAD) + 102
-"""A journal has room for what a start writes, and not for a promise more."""
+"""A journal size with room for the start-up records, but not for a persisted term and vote."""
 
 
 def refused(command: list[str]) -> tuple[int, str]:
-    """Exit code and standard error of a daemon that is not to start."""
+    """Run a daemon that is expected not to start, and return its exit code and stderr."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
     return done.returncode, done.stderr
 
@@ -169,7 +169,7 @@ def test_check_gives_a_verdict_and_starts_nothing(tmp_path: Path) -> None:
 
 
 def test_a_full_state_directory_costs_the_vote_and_is_told(tmp_path: Path) -> None:
-    """Nobody can promise without writing: no writer, a clear reason, and no half a record."""
+    """A node that cannot persist its vote is not elected, says why, and leaves no torn record."""
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
         daemon.start(file_max_bytes=FULL_BYTES)
@@ -185,7 +185,7 @@ def test_a_full_state_directory_costs_the_vote_and_is_told(tmp_path: Path) -> No
 
 
 def test_a_first_start_without_room_for_a_journal_costs_nothing(tmp_path: Path) -> None:
-    """There is an identity, which has promised nothing yet."""
+    """The failed start stores a node identity but no vote, so the next start can succeed."""
     with Cluster(tmp_path, nodes=1) as cluster:
         daemon = cluster["a"]
         daemon.start(file_max_bytes=80)
@@ -206,7 +206,7 @@ def test_a_state_directory_that_has_room_again_is_used_again(tmp_path: Path) -> 
 
 
 def throw(port: int, garbage: bytes) -> None:
-    """Send it and wait until the daemon hangs up, which it may do in the middle."""
+    """Send `garbage`, and wait until the daemon disconnects, which it may do during the send."""
     with socket.create_connection(("127.0.0.1", port), timeout=LIMIT_S) as sock:
         with contextlib.suppress(OSError):
             sock.sendall(garbage)

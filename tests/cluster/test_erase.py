@@ -1,4 +1,4 @@
-"""--zero-superblock: whatever of the cluster is on a device goes, but never a member's."""
+"""--zero-superblock, which erases all cluster metadata but refuses a member that is in use."""
 
 from pathlib import Path
 
@@ -23,7 +23,7 @@ def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[st
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(4)]
         cluster.create("r", images)
         cluster.until_in_sync("r")
-        cluster.change(Verb.FAIL, "r", str(images[0]))  # a spare takes its role
+        cluster.change(Verb.FAIL, "r", str(images[0]))  # A spare takes over the member's role.
         for daemon in cluster.living:
             code, out, err = said(daemon, ERASE, "--force", *map(str, images))
             assert (code, out) == (IN_USE, "")
@@ -57,7 +57,7 @@ def test_only_what_no_array_has(tmp_path: Path, capsys: pytest.CaptureFixture[st
 def test_a_stopped_array_goes_with_its_last_copy(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """What every howto says: --stop, then --zero-superblock of all, at once or one by one."""
+    """The usual mdadm procedure works: --stop, then --zero-superblock on one or more members."""
     said = Said(capsys)
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
@@ -76,7 +76,7 @@ def test_a_stopped_array_goes_with_its_last_copy(
         assert said(follower, ERASE, named[0])[0] == 0
         code, _, err = said(follower, "--create", "/dev/md/r", "-l1", "-n1", "-f", named[1])
         assert code == 1 and "which is stopped; to destroy r, run mdcadm --zero-" in err
-        assert said(follower, "--pause", "/dev/md/r")[0] == 0  # or the spare may recover in time
+        assert said(follower, "--pause", "/dev/md/r")[0] == 0  # keeps the spare from recovering
         assert said(follower, "--assemble", "--run", "/dev/md/r")[0] == 0
         cluster.stop_array("r")
         code, out, _ = said(follower, ERASE, named[1], "--dry-run")

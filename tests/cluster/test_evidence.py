@@ -1,4 +1,4 @@
-"""Health and exit codes rest on evidence: fixed sequences of the copy walk's faults."""
+"""Health reports and exit codes under fixed sequences of the faults from `tests/walk/copies/`."""
 
 import random
 import time
@@ -35,7 +35,7 @@ def test_a_last_copy_is_unplugged_and_returns_under_another_name(mirror):
     assert rig.detail().state != "clean"
     assert "images/d0" in rig.admin.status("a").problems[0].reason
     mirror.fault("back", lambda: d0.plug_in("other"))
-    assert "is gone" in rig.run("a", Verb.READD, device=str(d1.path)).text  # it would never end
+    assert "is gone" in rig.run("a", Verb.READD, device=str(d1.path)).text  # no source to copy
     assert Administrator(rig, mirror.new_disk).restore_health()
     assert d0 in mirror.intact()
 
@@ -60,7 +60,7 @@ def test_a_slow_path_is_told_from_a_slow_disk(mirror):
         found = [w.reason for w in rig.admin.status("c").waiting if w.cause == "slow"]
         return any("images/d1" in reason and words in reason for reason in found)
 
-    time.sleep(5)  # Each node takes a sample a second, and nothing shows that it has a past.
+    time.sleep(5)  # Let each node sample the usual latency, once a second. No report shows this.
     (rig.nodes["a"].base / "slow-d1").touch()
     rig.until("the path is named", lambda: says("not on b, c, so the path is slow"))
     for node in "bc":
@@ -121,7 +121,7 @@ def test_a_single_member_gets_its_mirror_by_the_printed_cure(mirror):
 
 @extended
 def test_every_verb_has_done_its_work_when_it_returns(mirror):
-    """`Rig.run` looks at every node after each command."""
+    """`Rig.run` checks the result on every node after each command."""
     rig, (d0, d1, d2, d3, _) = mirror.rig, mirror.rig.disks
     for verb in (Verb.READONLY, Verb.READWRITE, Verb.PAUSE, Verb.RESUME):
         mirror.must(verb)
@@ -157,7 +157,7 @@ def test_the_doctor_warns_of_mismatches_and_a_dead_spare(mirror):
 
     mirror.must(Verb.ADD, d2)
     mirror.must(Verb.FAIL, d2)
-    d1.write((DATA_OFFSET_BYTES, b"differs"))  # The model has no block there.
+    d1.write((DATA_OFFSET_BYTES, b"differs"))  # The walk's data model tracks no block there.
     mirror.must(Verb.ACTION, action="check")
     warnings = "its copies differ", "member 2 is faulty, so it is no spare"
     rig.until("both are named", lambda: all(words in findings() for words in warnings))

@@ -1,4 +1,4 @@
-"""Real daemons fence each other by an agent; and one whose watchdog is of no use does not run."""
+"""Fencing of real daemons through a fence agent, and start-up with an unusable watchdog."""
 
 import json
 import stat
@@ -49,7 +49,7 @@ def agent(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster(tmp_path: Path, agent: Path) -> Iterator[ProofCluster]:
-    """Three daemons that have nothing but the agent; array r runs on all."""
+    """Three daemons that run the array `r`, with the agent as their only fence provider."""
     nodes = "".join(f"[fence.agent.nodes.{x}]\nplug = '{tmp_path}/{x}.pid'\n" for x in "abc")
     settings = (
         f"[fence]\norder = ['agent']\n[fence.agent]\ncommand = '{agent}'\nsettle_ms = 0\n{nodes}"
@@ -64,7 +64,7 @@ def cluster(tmp_path: Path, agent: Path) -> Iterator[ProofCluster]:
 
 
 def test_a_frozen_node_is_switched_off(cluster: ProofCluster, agent: Path) -> None:
-    """What waits for it goes on within seconds, and it comes back as another life."""
+    """A change that waits for the frozen node completes, and the node can rejoin afterwards."""
     writer = cluster.writer()
     victim, other = (d for d in cluster.living if d is not writer)
     victim.freeze()
@@ -78,7 +78,7 @@ def test_a_frozen_node_is_switched_off(cluster: ProofCluster, agent: Path) -> No
 
 
 def test_a_node_that_answers_while_it_is_switched_off(cluster: ProofCluster, agent: Path) -> None:
-    """What the agent was asked for does not prove the end of what came after; it is asked again."""
+    """A node that resumes while the agent is running gets no I/O lease, and is still fenced."""
     slow, log = agent.with_name("fence_process.slow"), agent.with_name("fence_process.log")
     slow.touch()
     agent.with_name("fence_process.late").touch()
@@ -116,7 +116,7 @@ def test_the_harmless_test_requires_power_on(cluster: ProofCluster, tmp_path: Pa
 
 
 def why(daemon: Daemon) -> str:
-    """What this daemon says is waited for."""
+    """Return the daemon's answer to --why, as a string for substring searches."""
     with daemon.client() as client:
         return str(client.ask(Verb.WHY, NoArgs(), WhyData))
 

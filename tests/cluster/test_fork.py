@@ -1,4 +1,4 @@
-"""Two sites each continue alone on their own disks, meet again, and one half is chosen."""
+"""Forks: two sites each continue on their own disks, reconnect, and the user keeps one half."""
 
 import json
 import subprocess
@@ -22,7 +22,7 @@ def run(program, *words):
 
 
 class Sites(ProofCluster):
-    """Node a has the even legs, node b the odd ones."""
+    """A two-site cluster. Node a has the even-numbered members, and node b the odd-numbered."""
 
     def adm(self, name, *words):
         return run("mdcadm", f"--socket={self[name].socket}", *words)
@@ -61,7 +61,7 @@ class Sites(ProofCluster):
         self.until(lambda: self.adm(name, *forced).returncode == 0, "it continues")
         self.until_running("r", name)
         self.qemu_io(self.uri(name), f"write -P {ord(name)} {OFFSETS[name]} {2 * MIB}")
-        # After a clean stop the bitmaps allow a re-add; after a crash, mirrors need a resync.
+        # After a clean stop, the bitmaps allow a re-add. After a crash, the mirrors need a resync.
         (self[name].stop if len(self.legs) == 2 else self[name].kill)()
         for leg in self.half[other]:
             (self.base / leg.name).rename(leg)
@@ -126,7 +126,7 @@ def test_the_other_half_is_read_and_kept_though_the_writer_dies(tmp_path, level,
         assert sites.adm("a", "--stop", "r").returncode == 0
         assert sites.adm("a", "--assemble", "--force", "--run", "r", *sites.half[idle]).returncode
 
-        # The writer dies after the commit that exchanges the halves, before its superblocks.
+        # Kill the writer after it commits the switch to the other half, before its superblocks.
         writer = sites.writer()
         command = [sys.executable, "-m", "mdcluster.tools.mdcadm", f"--socket={writer.socket}"]
         writer.arm_freeze("superblock")

@@ -1,8 +1,7 @@
-"""The writer stopped between the check of its lease and the write that the check let through.
+"""A writer that freezes between its lease check and the write that the check allowed.
 
-It is outlived by another writer and then goes on, so that its write lands late: while other
-nodes write, with a later term in force. Each second time the write is one of a resync, else one
-of a superblock.
+The frozen writer resumes after another has been elected, so its write lands in a later term, while
+other nodes are writing. The rounds alternate between a late resync write and a late superblock.
 """
 
 import random
@@ -32,7 +31,7 @@ pytestmark = pytest.mark.cluster
 ROUNDS = 4
 IMAGE_MIB = 21
 LATE_MS = 100
-"""How late the stopped write still is after its process has woken up and heard of the new term."""
+"""The extra delay of the frozen write after SIGCONT, in which the daemon learns of the new term."""
 
 
 @pytest.mark.parametrize("settings", [PACED, FAST], ids=["paced", "full speed"])
@@ -55,7 +54,7 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
         fill_with_noise(image, number)
     daemons = [cluster.proof(name) for name in cluster.daemons]
     since = marks(daemons)
-    # The resync waits there, or it could end before a slow test has armed the freeze.
+    # Pause the resync after some windows, or it could finish before the test arms the freeze.
     windows = rng.randrange(1, 13)
     held = [daemon.faults / "copy-held" for daemon in daemons]
     for daemon in daemons:
@@ -79,12 +78,12 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
         others = [daemon for daemon in cluster.living if daemon is not old]
         assert cluster.writer_among(others).status().term > term
         far = first if cluster.synced_to(array) > size // 2 else last
-        for daemon in others:  # where no window is held
+        for daemon in others:  # `far` lies outside the suspended range, so these writes complete.
             write_now(sockets[daemon.name], far)
         old.thaw()
         cluster.until(old.thawed, "the late write is on its way")
         cluster.until_in_sync(array)
-        if not old.status().lease_ms_left:  # else it may be copying as writer of a later term
+        if not old.status().lease_ms_left:  # With a lease, `old` may be copying in a later term.
             assert late_copies(old) <= DEPTH, "it copied on when its lease had run out"
         load.progress(cluster.daemons)
         cluster.until_in_sync(array)
@@ -106,7 +105,7 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
 
 
 def test_a_superblock_that_lands_late_is_put_right(tmp_path: Path) -> None:
-    """No later commit hides it: nothing happens to the array after the late write."""
+    """The array is idle after the late write, so no later commit happens to overwrite it."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]

@@ -1,4 +1,4 @@
-"""A node whose file system fills up goes on from the journal's reserve, and warns."""
+"""A full file system: the node warns, and continues with the space reserved for its journal."""
 
 import errno
 import os
@@ -46,7 +46,7 @@ def test_changes_and_writes_go_on(tmp_path, monkeypatch):
         for filler in fillers:
             fill(filler)
 
-        for verb in (Verb.FAIL, Verb.READD) * 5:  # several blocks of the journal
+        for verb in (Verb.FAIL, Verb.READD) * 5:  # These commits fill several journal blocks.
             cluster.change(verb, "r", str(legs[1]))
             write(cluster, 7)
             cluster.until_in_sync("r")

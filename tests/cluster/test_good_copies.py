@@ -1,4 +1,4 @@
-"""Fixed sequences of the copy walk's steps, each of which once lost or invented data."""
+"""Regression tests for lost or invented data, as fixed sequences of `tests/walk/copies/` steps."""
 
 import io
 import random
@@ -23,7 +23,7 @@ LAST = BLOCKS - 1
 
 
 class Mirror(Steps):
-    """Over d0 and d1, with every block written."""
+    """A raid1 on the disks d0 and d1, with every block written."""
 
     def __init__(self, rig, exclusive):
         super().__init__(rig, random.Random(1))
@@ -49,7 +49,7 @@ class Mirror(Steps):
         self.fault("bad sectors", lambda: list(map(disk.spoil, blocks)))
 
     def lose_block(self, block):
-        """d2 is recovered from d0, which cannot read the block. d1 is out."""
+        """Remove d1, then recover d2 from d0 while d0 cannot read `block`."""
         d0, d1, d2, *_ = self.rig.disks
         self.must(Verb.FAIL, d1)
         self.must(Verb.REMOVE, d1)

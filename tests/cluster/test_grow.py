@@ -1,4 +1,4 @@
-"""--grow under load: members and sizes, more and less; nothing is lost on the way."""
+"""--grow under load: the number of members and their size change without losing data."""
 
 import asyncio
 import uuid
@@ -33,7 +33,7 @@ def states(cluster: ProofCluster) -> list[str]:
 
 
 def settled(cluster: ProofCluster, images: list[Path], known: list[Block]) -> None:
-    """All in sync; every node sees what it must; stopped, all members are the same."""
+    """Wait for the sync, verify the data on all nodes, stop the array and compare the members."""
     cluster.until_in_sync("r")
     verify_everywhere(cluster.sockets("r"), known)
     cluster.stop_array("r")
@@ -75,7 +75,7 @@ def test_one_member_more_then_one_less(tmp_path: Path) -> None:
 
 
 def test_more_of_each_member(tmp_path: Path) -> None:
-    """The new part is resynced, that alone, and then used from all nodes."""
+    """Only the new space is resynced, and all nodes can then use it."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
@@ -113,7 +113,7 @@ def test_more_of_each_member(tmp_path: Path) -> None:
 
 
 def test_less_of_each_member(tmp_path: Path) -> None:
-    """All write on; who has the array open gets errors behind its new end, on every node."""
+    """Writes continue during a shrink. On every node, open clients get errors past the new end."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
@@ -137,7 +137,7 @@ def test_less_of_each_member(tmp_path: Path) -> None:
 
 
 async def _cut_off(cluster: ProofCluster, behind: int) -> None:
-    """By a client of each node, connected all the time; `behind`: the last block."""
+    """Shrink the array under a client on each node. Assert that I/O at offset `behind` fails."""
     clients = [await NbdClient.connect(path) for path in cluster.sockets("r").values()]
     for client in clients:
         await client.write(behind, b"x" * BLOCK_BYTES)

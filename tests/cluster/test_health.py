@@ -1,4 +1,4 @@
-"""Every report shows the same health."""
+"""An array's health, on which all reports and exit codes must agree."""
 
 import json
 import shutil
@@ -53,7 +53,7 @@ class Admin:
         return why["waiting"] + why["problems"]
 
     def cure(self, node, cause=""):
-        """Run the first cure that --why prints, for this cause or for any."""
+        """Run the first cure that --why prints for `cause`, or for any cause if it is empty."""
         cures = []
 
         def is_printed():
@@ -84,7 +84,7 @@ def test_after_a_power_cut(admin):
         daemon.freeze()
     for daemon in cluster.living:
         daemon.kill()
-    shutil.rmtree(cluster.base / "lock")  # as /run: nothing proves that the old daemons are gone
+    shutil.rmtree(cluster.base / "lock")  # A reboot clears /run, so no lock proves a daemon dead.
     for name in "ab":
         cluster[name].start()
     cluster.writer()

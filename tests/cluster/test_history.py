@@ -1,4 +1,4 @@
-"""--history: the same commits on every node, who asked for them, kept over restarts."""
+"""--history, which shows the same commits and requesters on every node and survives restarts."""
 
 import json
 import os
@@ -39,7 +39,7 @@ def test_what_was_done_is_told_on_every_node_and_after_restarts(
         writer = cluster.writer()
         follower, other = (daemon for daemon in cluster.living if daemon is not writer)
         images = [str(cluster.image(f"m{leg}", IMAGE_MIB)) for leg in range(2)]
-        monkeypatch.setenv("SUDO_USER", "ann")  # not a credential
+        monkeypatch.setenv("SUDO_USER", "ann")  # The history must not trust this variable.
         ran(follower, capsys, "--create", "/dev/md/r", "-l1", "-n2", *images)
         cluster.until_in_sync("r")
         ran(other, capsys, "/dev/md/r", "--fail", images[0])

@@ -1,4 +1,4 @@
-"""mdcinspect on the members of a live array: nothing is wrong with what is only at work."""
+"""mdcinspect on the members of a running array, where activity must not be reported as damage."""
 
 from pathlib import Path
 
@@ -17,7 +17,7 @@ ROUNDS = 5
 
 
 def test_live_members_are_sound(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """While a resync makes checkpoints and all nodes write, after it, and once it is stopped."""
+    """Inspect the members during a resync, under writes, after a failure, and after a stop."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", 13) for leg in range(2)]

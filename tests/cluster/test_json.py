@@ -1,4 +1,4 @@
-"""What the commands print with --json of a cluster that works fits docs/json, on any node."""
+"""The --json output of commands on a working cluster, checked against the schemas in docs/json."""
 
 import json
 import subprocess
@@ -44,7 +44,7 @@ history  --history r
 check-timing --check-timing
 """
 REFUSED = {"--stop none": "not_found", "r --fail B C": "last_copy", "--action=check r": "conflict"}
-"""The reason code of each command that fails; the writer decides the last two."""
+"""The reason code of each command in `SCRIPT` that fails. The writer refuses the last two."""
 
 
 def expected_exit(line, document):

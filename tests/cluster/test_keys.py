@@ -1,4 +1,4 @@
-"""Keys with real daemons and the shipped timings; the read-only control group."""
+"""Node keys with real daemons on the default timings, and the read-only control group."""
 
 import grp
 import json
@@ -169,7 +169,7 @@ def test_each_refusal_is_explained_on_both_sides(tmp_path, capsys):
 def test_array_names_are_on_the_wire_only_without_keys(tmp_path):
     seen = bytearray()
     with ExitStack() as owned, ProofCluster(tmp_path, 2, default_timings=True) as cluster:
-        cluster.start_all()  # a cluster forms only from identical files
+        cluster.start_all()  # The bootstrap needs identical clusterips files, so relays come later.
         create(cluster, "formed")
         a, b = cluster.living
         ports = {d.port: owned.enter_context(relay(d.port, seen)) for d in (a, b)}
@@ -217,7 +217,7 @@ def test_the_read_group_may_look_but_not_change(capsys):
         cluster.start_all()
         for folder in cluster["a"].socket.parents[:3]:
             folder.chmod(0o755)
-        for option in ("--cluster", "--reload"):  # also imports what the other user may not read
+        for option in ("--cluster", "--reload"):  # Load modules that `NOBODY` may not read.
             assert mdcadm.main([option, f"--socket={cluster['a'].socket}"]) == 0
         assert run(NOBODY, "--cluster")[0] == 0
         code, text = run(NOBODY, "--reload")

@@ -1,4 +1,4 @@
-"""A script written for mdadm, run by mdcadm against three daemons, each line on another node."""
+"""A script written for mdadm, which mdcadm runs on three daemons, changing nodes on each line."""
 
 import shlex
 import subprocess
@@ -49,7 +49,7 @@ OTHERWISE = """
 -A /dev/md0 --name=bar
 -D bar
 """
-"""Made again, with a name of its own in the superblocks, as mdadm has it."""
+"""A second script, which recreates the array with a superblock name unlike its device name."""
 NOTHING_TO_WAIT_FOR = 1
 
 
@@ -75,11 +75,11 @@ def test_a_script_for_mdadm_does_the_same_on_any_node(tmp_path: Path) -> None:
             allowed = (0, NOTHING_TO_WAIT_FOR) if line.startswith("-W") else (0,)
             assert done.returncode in allowed, (line, done.stderr)
             if line == "/dev/md/r -a A" and was == "/dev/md/r -f A -r A":
-                assert "mdcadm: re-added " in done.stderr  # only what it has missed is copied
+                assert "mdcadm: re-added " in done.stderr  # Only the missed writes are copied.
             was = line
         said = mdcadm("--query A B", cluster.living[0].socket, images["A"].parent).stdout
-        assert " in 2 device active raid1 /dev/md/r." in said  # A
-        assert " in 2 device mismatch raid1 /dev/md/r." in said  # B, which was replaced
+        assert " in 2 device active raid1 /dev/md/r." in said  # the line for image A
+        assert " in 2 device mismatch raid1 /dev/md/r." in said  # image B, which was replaced
         assert superblock(images["A"]).data_offset_sectors == 16 << 11
         assert superblock(images["A"]).set_name == "r"
         for line in OTHERWISE.strip().splitlines():

@@ -41,7 +41,7 @@ def test_nodes_drop_a_member_while_its_mirror_is_failed(tmp_path, names):
                 daemon.until("member_failed")
             for daemon in daemons:
                 (daemon.faults / "delay-fail").unlink()
-            for write in writes:  # only the failed mirror has them
+            for write in writes:  # The writes reached only the failed mirror, so they must fail.
                 assert isinstance(write.exception(LIMIT_S), NbdError)
         for daemon in daemons:
             (daemon.faults / f"eio-{dropped.name}").unlink()
@@ -66,7 +66,7 @@ def test_a_torn_write_is_resynced_however_often_the_array_is_stopped(tmp_path):
         cluster.until_in_sync("r")
         daemon.ask(Verb.GROW, GrowArgs(new(), "r", bitmap="none"))
         cluster.change(Verb.FAIL, "r", paths[0])
-        block = Block(2 * CHUNK_BYTES // BLOCK_BYTES, 0)  # on the second and the third member
+        block = Block(2 * CHUNK_BYTES // BLOCK_BYTES, 0)  # Its copies are on members m1 and m2.
         write_now(daemon.nbd("r"), block)
 
         def copies():

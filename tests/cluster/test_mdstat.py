@@ -1,4 +1,4 @@
-"""The daemon's copy of /proc/mdstat, and the same bound over the kernel's file."""
+"""The daemon's copy of /proc/mdstat, and its bind mount over the kernel's file."""
 
 import os
 import re
@@ -44,13 +44,13 @@ def test_each_node_keeps_a_copy_that_is_true_of_the_cluster(tmp_path: Path) -> N
 
 
 class Inside:
-    """A shell that is process 1 of its own: nothing it mounts is seen outside."""
+    """A shell in its own PID and mount namespaces, so that its mounts are invisible outside."""
 
     def __init__(self, shell: "subprocess.Popen[str]") -> None:
         self._shell = shell
 
     def __call__(self, command: str) -> str:
-        """What it prints."""
+        """Run `command` in the shell, and return its output."""
         assert self._shell.stdin is not None and self._shell.stdout is not None
         self._shell.stdin.write(f"{command}\necho; echo .\n")
         self._shell.stdin.flush()
@@ -76,7 +76,7 @@ def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: 
         daemon = cluster["a"]
 
         def start() -> str:
-            own = "unshare --mount --propagation slave"  # as systemd does
+            own = "unshare --mount --propagation slave"  # systemd gives a service such a namespace
             sh(f"{own} {' '.join(daemon.command())} >{tmp_path}/log 2>&1 & pid=$!")
             return sh("echo $pid").strip()
 
@@ -94,12 +94,12 @@ def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: 
         pid = start()
         cluster.until(lambda: bool(daemon.status().lease_ms_left), "it is writer")
         assert create(daemon, "r", *(cluster.image(f"m{leg}", 13) for leg in range(2))).code == 0
-        target.write_text(KERNEL)  # md's module is loaded
+        target.write_text(KERNEL)  # Simulate the loading of md's kernel module.
         cluster.until(bound, "the copy is bound over it")
         assert target.read_text() == KERNEL, "outside nothing is bound"
         assert sh(f"cat {target}").endswith("\nunused devices: <none>\n"), "no empty lines follow"
 
-        # The kernel's own arrays, as they are now: not as the copy says.
+        # The copy must follow changes of the kernel's own arrays.
         target.write_text(KERNEL.replace("[2/2] [UU]", "[2/1] [U_]"))
         cluster.until(
             lambda: "[2/1] [U_]" in sh(f"cat {target}"), "what the kernel says shows through"
@@ -107,17 +107,17 @@ def test_bound_over_the_kernels_file_as_long_as_it_is_kept_up_to_date(tmp_path: 
         target.write_text(KERNEL)
         cluster.until(lambda: "[2/1]" not in sh(f"cat {target}"), "and again")
 
-        # Frozen: it may not lie for long.
+        # The mount is removed while the daemon is frozen, so that the copy cannot stay stale.
         sh(f"kill -STOP {pid}")
         cluster.until(itself, "it is taken off")
         sh(f"kill -CONT {pid}")
         cluster.until(bound, "it is bound again")
 
-        # Killed: the child takes it off.
+        # If the daemon is killed, its child process removes the mount.
         sh(f"kill -9 {pid}")
         cluster.until(itself, "it is taken off")
 
-        # Killed together with the child: the next start takes it off before it reads.
+        # If the child is killed too, the next daemon unmounts the stale copy before reading.
         pid = start()
         cluster.until(bound, "it is bound again")
         sh(f"kill -9 $(cat /proc/{pid}/task/*/children) {pid}")

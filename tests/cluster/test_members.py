@@ -1,4 +1,4 @@
-"""Members that fail, come and come back while clients write on all nodes."""
+"""Members that fail, are added and return, while clients write on all nodes."""
 
 import time
 import uuid
@@ -22,7 +22,7 @@ NAMES = ("a", "b", "c")
 
 
 def started(cluster: ProofCluster, **options: bool) -> tuple[list[Path], int]:
-    """Two images and the size of the array r over them, in sync; its size in sectors."""
+    """Start the cluster with the in-sync array `r`. Return its two images and size in sectors."""
     cluster.start_all()
     images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(2)]
     size = cluster.create("r", images, **options).size_sectors
@@ -31,12 +31,12 @@ def started(cluster: ProofCluster, **options: bool) -> tuple[list[Path], int]:
 
 
 def states(cluster: ProofCluster) -> list[str]:
-    """Of all members, by their numbers."""
+    """Return the state of each member of the array `r`, in the order of --detail."""
     return [member.state.value for member in cluster.detail("r").members]
 
 
 def settled(cluster: ProofCluster, images: list[Path], load: Workload) -> None:
-    """All in sync; every node sees what it must; stopped, all members are the same."""
+    """Wait for the sync, verify the data on all nodes, stop the array and compare the members."""
     cluster.until_in_sync("r")
     verify_everywhere(cluster.sockets("r"), load.known)
     cluster.stop_array("r")
@@ -46,7 +46,7 @@ def settled(cluster: ProofCluster, images: list[Path], load: Workload) -> None:
 
 
 def comes_back_by_add_alone(cluster: ProofCluster, image: Path, why: str) -> None:
-    """Every node refuses to re-add it; --remove and --add recover it."""
+    """Assert that every node refuses --re-add for `image`, but that --remove and --add work."""
     for daemon in cluster.living:
         with pytest.raises(RefusedError, match=why):
             cluster.change(Verb.READD, "r", str(image), daemon)
@@ -56,7 +56,7 @@ def comes_back_by_add_alone(cluster: ProofCluster, image: Path, why: str) -> Non
 
 
 def test_one_disk_that_several_want_at_once_goes_to_one_of_them(tmp_path: Path) -> None:
-    """Created on every node by the same play, or added to two arrays: the others are refused."""
+    """Two nodes add the same disk to different arrays at almost the same time. One is refused."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         cluster.start_all()
         images = [cluster.image(f"m{leg}", IMAGE_MIB) for leg in range(6)]
@@ -79,7 +79,7 @@ def test_one_disk_that_several_want_at_once_goes_to_one_of_them(tmp_path: Path) 
 
 
 def test_a_member_is_replaced_by_another(tmp_path: Path) -> None:
-    """Failed, removed, and a new one added: a recovery, with everybody writing."""
+    """A member is failed and removed, and a new disk recovers while all nodes write."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         new = cluster.image("new", IMAGE_MIB)
@@ -101,9 +101,9 @@ def test_a_member_is_replaced_by_another(tmp_path: Path) -> None:
 @pytest.mark.parametrize("removed", [False, True], ids=["faulty", "removed"])
 def test_a_member_that_comes_back_gets_what_it_missed(tmp_path: Path, removed: bool) -> None:
     with ProofCluster(tmp_path, settings=FAST) as cluster:
-        images, size = started(cluster, assume_clean=True)  # a resync leaves bits for a while
+        images, size = started(cluster, assume_clean=True)  # A resync would leave bitmap bits set.
         since = marks(map(cluster.proof, NAMES))
-        blocks = spread(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))  # the first eighth
+        blocks = spread(24, size * 512 // BLOCK_BYTES // 8, len(NAMES))  # the array's first eighth
         with Workload(cluster.sockets("r"), blocks) as load:
             load.progress(NAMES)
             cluster.change(Verb.FAIL, "r", str(images[1]))
@@ -120,7 +120,7 @@ def test_a_member_that_comes_back_gets_what_it_missed(tmp_path: Path, removed: b
 
 
 def test_a_new_disk_in_its_place_is_not_re_added(tmp_path: Path) -> None:
-    """It has nothing of what the bitmaps take for granted: it is added, and gets all."""
+    """A blank disk lacks the data that a bitmap recovery assumes, so it needs a full recovery."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         blocks = spread(24, size * 512 // BLOCK_BYTES, len(NAMES))
@@ -134,7 +134,7 @@ def test_a_new_disk_in_its_place_is_not_re_added(tmp_path: Path) -> None:
 
 
 def test_an_old_copy_of_a_member_is_not_re_added(tmp_path: Path) -> None:
-    """No bitmap tells what was written between the copy and the failure: it is added, gets all."""
+    """No bitmap records the writes between the copy and the failure, so --add must copy all."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         blocks = spread(24, size * 512 // BLOCK_BYTES, len(NAMES))
@@ -151,7 +151,7 @@ def test_an_old_copy_of_a_member_is_not_re_added(tmp_path: Path) -> None:
 
 
 def test_a_clone_beside_a_member_changes_nothing(tmp_path: Path) -> None:
-    """As a snapshot that is shown to the hosts. It is not added for the member, either."""
+    """A SAN snapshot of a member becomes visible. It must not be re-added as the member, either."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         blocks = spread(24, size * 512 // BLOCK_BYTES, len(NAMES))
@@ -160,7 +160,7 @@ def test_a_clone_beside_a_member_changes_nothing(tmp_path: Path) -> None:
             clone = cluster.image("0-clone", IMAGE_MIB)
             clone.write_bytes(images[1].read_bytes())
             new = cluster.image("new", IMAGE_MIB)
-            cluster.change(Verb.ADD, "r", str(new))  # every node looks at all devices
+            cluster.change(Verb.ADD, "r", str(new))  # --add makes every node scan all devices.
             look(cluster, ActionWord.CHECK)
             assert states(cluster) == ["in_sync", "in_sync", "spare"]
             cluster.change(Verb.REMOVE, "r", str(new))
@@ -177,7 +177,7 @@ def test_a_clone_beside_a_member_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_follower_is_killed(tmp_path: Path) -> None:
-    """Only what it may have been writing is copied again."""
+    """The resync copies only the chunks that the killed follower may have been writing."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         writer = cluster.writer()
@@ -217,7 +217,7 @@ def test_a_node_is_killed_in_a_batch_of_writes(tmp_path, is_writer):
             victim.kill()
             cluster.until_running("r", others)
             load.progress(others, writes=100)
-        # The victim stays away: its clients would overwrite the blocks that may differ.
+        # Do not restart the victim: its clients would overwrite the blocks that may differ.
         assert load.tally.in_doubt > 1
         cluster.until(lambda: repair_began(cluster, since), "its dirty chunks are copied")
         cluster.until_in_sync("r")
@@ -233,13 +233,13 @@ def repair_began(cluster, since):
 
 
 def broken_on(daemon: ProofDaemon, image: Path) -> None:
-    """From now on this node gets an error from every access to the member."""
+    """Make every later access of `daemon` to the member `image` fail with EIO."""
     (daemon.faults / f"eio-{image.name}").touch()
 
 
 @pytest.mark.parametrize("writer_sees_it", [True, False], ids=["writer", "follower"])
 def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it: bool) -> None:
-    """Policy local_fault = fail: the member goes, for all, and all nodes serve on."""
+    """With `local_fault = "fail"`, the member fails for all nodes, and they keep serving I/O."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         victim = one_of(cluster, writer_sees_it)
@@ -256,7 +256,7 @@ def test_a_member_that_one_node_cannot_use_fails(tmp_path: Path, writer_sees_it:
 
 @pytest.mark.parametrize("writer_sees_it", [True, False], ids=["writer", "follower"])
 def test_a_node_that_cannot_use_a_member_leaves(tmp_path: Path, writer_sees_it: bool) -> None:
-    """Policy local_fault = leave: the array runs on with all members, on the other nodes."""
+    """With `local_fault = "leave"`, the other nodes keep running the array with all members."""
     settings = FAST + '[policy]\nlocal_fault = "leave"\n'
     with ProofCluster(tmp_path, settings=settings) as cluster:
         images, size = started(cluster)
@@ -279,7 +279,7 @@ def test_a_node_that_cannot_use_a_member_leaves(tmp_path: Path, writer_sees_it: 
 
 
 def one_of(cluster: ProofCluster, writer: bool) -> ProofDaemon:
-    """The writer, or a follower."""
+    """Return the writer if `writer` is true, or else a follower."""
     found = cluster.writer()
     if not writer:
         found = next(daemon for daemon in cluster.living if daemon is not found)
@@ -287,7 +287,7 @@ def one_of(cluster: ProofCluster, writer: bool) -> ProofDaemon:
 
 
 def test_a_check_counts_what_a_repair_mends(tmp_path: Path) -> None:
-    """While everybody writes: nothing that is just being written counts as different."""
+    """All nodes write during the checks. A write in flight must not count as a mismatch."""
     with ProofCluster(tmp_path, settings=FAST) as cluster:
         images, size = started(cluster)
         blocks = spread(120, size * 512 // BLOCK_BYTES, len(NAMES))
@@ -305,7 +305,7 @@ def test_a_check_counts_what_a_repair_mends(tmp_path: Path) -> None:
 
 
 def spoil(image: Path, block: int) -> None:
-    """Other content than the other members have, and nobody was told."""
+    """Overwrite one block of a member directly, so that it silently differs from its mirrors."""
     at = superblock(image).data_offset_sectors * 512 + block * BLOCK_BYTES
     with image.open("r+b") as file:
         file.seek(at)
@@ -313,7 +313,7 @@ def spoil(image: Path, block: int) -> None:
 
 
 def look(cluster: ProofCluster, word: ActionWord) -> None:
-    """A whole check or repair, asked for at any node."""
+    """Run a check or repair, and wait until every node reports that it has finished."""
     with cluster.living[0].client() as client:
         client.call(Verb.ACTION, ActionArgs(str(uuid.uuid4()), "r", word))
     for daemon in cluster.living:
@@ -324,14 +324,14 @@ def look(cluster: ProofCluster, word: ActionWord) -> None:
 
 
 def recovered(cluster: ProofCluster) -> int:
-    """How far the recovery has come, in sectors; 0 if there is none."""
+    """Return the position of the recovery in sectors, or 0 if there is no recovery."""
     sync = cluster.detail("r").sync
     return sync.position_sectors if sync is not None and sync.kind == "recover" else 0
 
 
 def test_a_spare_replaces_a_member_in_use(tmp_path: Path) -> None:
-    """With everybody writing; the writer is killed on the way; never a moment with one copy."""
-    slow = PACED.replace("16384", "1024")  # seconds, however busy the machine is
+    """The old member stays in sync during the replacement, which survives a killed writer."""
+    slow = PACED.replace("16384", "1024")  # The recovery lasts seconds, even on a fast machine.
     with ProofCluster(tmp_path, settings=slow) as cluster:
         images, size = started(cluster)
         new = cluster.image("new", IMAGE_MIB)

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes three daemons, with the shipped alert rules and dashboard."""
+"""Three daemons scraped by a real Prometheus, with the shipped alert rules and dashboard."""
 
 import json
 import re
@@ -29,7 +29,7 @@ def get(port, path):
 
 @contextmanager
 def prometheus(folder, targets):
-    """Yields a function that waits until a query has a result."""
+    """Run Prometheus, and yield a function that waits until a query has a result."""
     (port,) = free_ports(1)
     static = [{"targets": [f"127.0.0.1:{target}" for target in targets]}]
     config = {
@@ -42,7 +42,7 @@ def prometheus(folder, targets):
     def query(expression):
         deadline_s, answer = time.monotonic() + 60, ""
         while time.monotonic() < deadline_s:
-            with suppress(ConnectionError, json.JSONDecodeError):  # still starting
+            with suppress(ConnectionError, json.JSONDecodeError):  # Prometheus is still starting.
                 answer = get(port, "/api/v1/query?" + urlencode({"query": expression}))
                 if result := json.loads(answer)["data"]["result"]:
                     return [series["metric"] for series in result]

@@ -1,4 +1,4 @@
-"""--monitor beside three daemons: one alert an event, whatever happens to the daemons."""
+"""--monitor on three nodes, which must send one alert per event, even across daemon restarts."""
 
 import json
 import os
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.cluster
 
 
 class Monitor:
-    """Of one node. What it sees it shows, as lines of JSON; what it sends goes to a program."""
+    """One node's --monitor. It prints every event as JSON, and sends alerts to a logging script."""
 
     def __init__(self, daemon: Daemon, base: Path) -> None:
         self._shown = base / f"{daemon.name}.shown"
@@ -78,10 +78,10 @@ def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path
         cluster.change(Verb.READD, "r", str(images[1]))
         all_show("SpareActive")
         cluster.stop_array("r")
-        all_show("DeviceDisappeared")  # by now each has sent what it was to send before
+        all_show("DeviceDisappeared")  # By now, each monitor has sent all earlier alerts.
         device, leg, name = "/dev/md/r", str(images[1]), "mdcluster"
         sent = Counter(line for m in monitors.values() for line in m.sent())
-        others = ("Rebuild", "DeviceDisappeared")  # as far as it went before a look; the end
+        others = ("Rebuild", "DeviceDisappeared")  # Whether these are sent depends on timing.
         told = {line: count for line, count in sent.items() if not line.startswith(others)}
         assert told == {
             f"TestMessage {device}": 3,
@@ -96,7 +96,7 @@ def test_one_alert_an_event_and_none_again_when_a_daemon_restarts(tmp_path: Path
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts take root")
 def test_alerts_in_syslog(tmp_path: Path) -> None:
-    """/dev/log is the test's own, in a mount namespace of the monitor's."""
+    """The monitor runs in its own mount namespace, where /dev/log leads to the test's socket."""
     with (
         ProofCluster(tmp_path, 1) as cluster,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as log,

@@ -130,7 +130,7 @@ def test_autostart_waits_for_the_daemon_and_a_quorum(cluster, hook):
     cluster["a"].start()
     cluster.until(lambda: cluster["a"].status().writer == "", "the daemon answers")
     with pytest.raises(subprocess.TimeoutExpired):
-        prepare.wait(8)  # longer than a request waits for a writer
+        prepare.wait(8)  # The hook must keep waiting after a single request has timed out.
     cluster["b"].start()
     cluster["c"].start()
     assert exit_code(prepare) == 0
@@ -162,7 +162,7 @@ def test_a_stop_of_what_never_ran_needs_no_quorum(cluster, agent):
 
 @pytest.mark.parametrize("committed", [False, True])
 def test_a_stop_succeeds_only_once_it_cannot_be_undone(monkeypatch, committed):
-    """md has stopped, and the request still waits."""
+    """md has already stopped the array, but the stop request is still waiting for a quorum."""
 
     def wait(*_):
         monkeypatch.setattr(ocf.Agent, "monitor", lambda _: ocf.NOT_RUNNING)

@@ -1,4 +1,4 @@
-"""A survivor has adopted a member with --force, and the cluster that owned it comes back."""
+"""The return of an old cluster after a new cluster has adopted one of its members with --force."""
 
 import asyncio
 import hashlib
@@ -17,7 +17,7 @@ AUTO_RE_ADD = "[policy]\nauto_re_add = true\nre_add_delay_ms = 1000\ndegraded_wa
 
 
 class Sites:
-    """The old cluster has a mirror of `own` and `taken`; the new one sees only `taken`."""
+    """Two clusters. The old one mirrors `own` and `taken`, and the new one sees only `taken`."""
 
     def __init__(self, old, new, capsys):
         self.old, self.new, self._said = old, new, Said(capsys)
@@ -36,7 +36,7 @@ class Sites:
         return out + err
 
     def adopt(self):
-        """The new cluster writes to it and is switched off, so that any change is the old one's."""
+        """Adopt and write `taken`, then kill the new cluster, so only the old one can change it."""
         self.new.writer()
         self.mdcadm("--adopt", "--force", self._disk, on=self.new)
         write(self.new, 2)

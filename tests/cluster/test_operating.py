@@ -1,4 +1,4 @@
-"""What timers, scripts and Pacemaker run: scheduled checks, the health test, the OCF agent."""
+"""Commands for timers, scripts and Pacemaker: scheduled checks, the health test, the OCF agent."""
 
 import json
 import os
@@ -29,7 +29,7 @@ def cluster(tmp_path):
             made.create(name, [made.image(f"{name}{leg}", 13) for leg in range(2)])
             made.until_in_sync(name)
         for daemon in made.living:
-            daemon.until("io_resumed")  # the first I/O lease takes two heartbeats
+            daemon.until("io_resumed")  # The first I/O lease takes two heartbeats.
         yield made
 
 
@@ -77,7 +77,7 @@ def test_scheduled_checks_and_health(cluster, capsys):
 @pytest.mark.extended
 async def test_resource_agent(cluster, monkeypatch):
     with tempfile.TemporaryDirectory() as root:
-        os.chmod(root, 0o755)  # ocf-tester also runs the agent as nobody
+        os.chmod(root, 0o755)  # ocf-tester also runs the agent as the user nobody.
         (script,) = (path for path in hostfiles.install(Path(root), None) if path.name == "array")
         options = ["-o", "array=/dev/md/r", "-o", f"socket={cluster['a'].socket}"]
         subprocess.run(["/usr/sbin/ocf-tester", "-n", "r", *options, script], check=True)  # noqa: ASYNC221

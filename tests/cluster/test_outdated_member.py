@@ -1,4 +1,4 @@
-"""Only a member that was faulty is left."""
+"""An array whose only remaining member is faulty and therefore outdated."""
 
 import pytest
 

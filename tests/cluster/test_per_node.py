@@ -87,7 +87,7 @@ def test_a_crash_without_a_bitmap_resyncs_everything(tmp_path):
                 done(mdcadm(cluster, "b", "--grow", "r", f"--bitmap={kind}"))
                 assert (cluster.detail("r").bitmap is None) == (kind == "none")
                 load.progress("abc")
-            with images[1].open("r+b") as file:  # a sector that no client writes
+            with images[1].open("r+b") as file:  # Corrupt a sector that no client writes.
                 file.seek((superblock(images[1]).data_offset_sectors + size_sectors - 1) * 512)
                 file.write(b"torn")
             cluster["c"].kill()

@@ -1,4 +1,4 @@
-"""All hosts lose their power between the commit of a creation and its superblocks."""
+"""A power cut on all hosts between the commit of --create and its superblock writes."""
 
 import signal
 import uuid
@@ -19,12 +19,12 @@ IMAGE_MIB = 13
 
 
 def cut_in_creation(cluster: ProofCluster, images: list[Path]) -> None:
-    """The writer stands before its first superblock; then nobody lives."""
+    """Start a --create, freeze the writer before its first superblock, and kill all daemons."""
     writer = cluster.proof(cluster.writer().name)
     args = CreateArgs(str(uuid.uuid4()), "r", 1, 2, tuple(map(str, images)))
 
     def ask() -> None:
-        with suppress(ControlError):  # it never hears what became of it
+        with suppress(ControlError):  # The daemon dies before it replies.
             writer.ask(Verb.CREATE, args)
 
     writer.arm_freeze("superblock")

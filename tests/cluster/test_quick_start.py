@@ -26,7 +26,7 @@ LIMIT_S = 90
 
 
 def install_wheel(home):
-    """Needs no package index: dependencies come from the test environment."""
+    """Build and install the wheel offline. Its dependencies come from the test environment."""
     source, env = home / "source", home / "mdcluster-env"
     shutil.copytree(
         ROOT, source, ignore=shutil.ignore_patterns(".*", "tests", "build", "*.egg-info", "*.pyc")
@@ -59,7 +59,7 @@ class Terminal:
 
     @contextmanager
     def running(self, command, until):
-        """Yields the process and its output, once that contains `until`; Ctrl-C ends it."""
+        """Yield the process and its output once `until` is printed. Send SIGINT afterwards."""
         with tempfile.NamedTemporaryFile(dir=self.home) as file:
             script = ["sh", "-ec", f"{self.setup}\nexec {command}"]
             process = subprocess.Popen(script, stdout=file, stderr=file, **self.options)
@@ -84,7 +84,7 @@ def wait_for(condition):
 
 @pytest.fixture
 def home():
-    with tempfile.TemporaryDirectory() as folder:  # tmp_path can be too long for sockets
+    with tempfile.TemporaryDirectory() as folder:  # `tmp_path` can be too long for socket paths.
         install_wheel(Path(folder))
         yield Path(folder)
 

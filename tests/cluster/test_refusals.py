@@ -1,4 +1,4 @@
-"""The first cure of a refusal works, as `mdcadm --json` prints it."""
+"""The cures that `mdcadm --json` prints with a refusal. The first cure of each must work."""
 
 import io
 import json
@@ -19,7 +19,7 @@ DEGRADED = "r --fail d1"
 SPLIT = f"{THREE}; --split r d2 --name snap"
 NEW = "--create other -l1 -n2 --run --data-offset=4M"
 
-# Each row: the commands that lead to the refusal; the refused one; what DEVICE stands for.
+# Each row has the set-up commands, the refused command, and the disk to substitute for `DEVICE`.
 FIRST = [
     ("", "--zero-superblock d1", ""),
     (DEGRADED, "--zero-superblock d1", ""),
@@ -42,7 +42,7 @@ FIRST = [
     (f"{SPLIT}; --assemble snap", "--rejoin snap", ""),
     (f"{DEGRADED}; --pause r", "r --re-add d1", ""),
 ]
-"""After the cure, the refused command succeeds."""
+"""Cases in which the refused command succeeds after the cure."""
 
 INSTEAD = [
     (DEGRADED, "r --add d1", ""),
@@ -55,7 +55,7 @@ INSTEAD = [
     ("", "--forget r", ""),
     ("--stop r --all-nodes", "--forget r", "d0"),
 ]
-"""The cure takes the place of the refused command."""
+"""Cases in which the cure replaces the refused command."""
 CURES_MAX = 3
 DAMAGE = {"wipe": "zeroed", "scribble": "overwritten behind the superblock"}
 
@@ -66,7 +66,7 @@ class Shell:
         self.paths = {disk.name: str(disk.path) for disk in rig.disks}
 
     def run(self, words, node=""):
-        """The refusal, if there is one."""
+        """Run mdcadm with --json, and return the refused result, or None if there is no refusal."""
         words = [self.paths.get(word, word) for word in words]
         socket = self.rig.nodes[node or "a"].socket
         with redirect_stdout(out := io.StringIO()), redirect_stderr(err := io.StringIO()):

@@ -1,6 +1,6 @@
-"""What two nodes of a release stored still opens: etcd's keys, and the marks of --continue-without.
+"""Compatibility with the etcd keys and --continue-without marks that earlier releases stored.
 
-tests/fixtures/record_two_nodes.py tells what happened to the nodes.
+`tests/fixtures/record_two_nodes.py` describes how the fixtures were recorded.
 """
 
 import json
@@ -37,7 +37,7 @@ def recorded(request, tmp_path):
 
 
 def journal(node):
-    """Its term, and its entries by key."""
+    """Return the term and the entries, by key, from the journal of a recorded node."""
     store = Store.open(node / "state", fresh=False)
     store.close()
     return store.memory.promise.term, {key: r.entry for key, r in store.memory.entries.items()}
@@ -56,7 +56,7 @@ def test_the_keys_in_etcd_are_the_same_witness_with_all_commits(recorded, monkey
             post("kv/put", {"key": item["key"], "value": item["value"]})
 
         def from_the_recorded_server(*args, **options):
-            """The witness's id includes etcd's cluster id, which depends on the port."""
+            """Fake the recorded etcd cluster ID, which is port-dependent and in the witness ID."""
             return post(*args, **options) | {"header": dump["header"]}
 
         monkeypatch.setattr(client.backend, "_post", from_the_recorded_server)
@@ -87,7 +87,7 @@ def test_the_marks_of_continue_without_hold_back_only_the_other_node(recorded):
         for mark in marks:
             entry = ENTRY_CODEC.decode_as(Entry, mark.payload)
             assert (entry.stamp, entry.state) == (Stamp(mark.term, 0), cluster.state)
-    # With every commit known, only the last mark tells the nodes apart.
+    # When both nodes know every commit, only b's last mark stops a from continuing.
     path = str(recorded / "marks/images/m1")
     assert (shows_newer(path, entries, a), shows_newer(path, entries, b)) == (True, False)
 

@@ -1,4 +1,4 @@
-"""Revoking a key with two nodes and a witness: the revoked node must never be left in charge."""
+"""Key revocation with two nodes and a witness. The revoked node must not remain the writer."""
 
 import signal
 import time
@@ -12,7 +12,7 @@ from tests.cluster.test_two_nodes import Disk, Pair
 
 pytestmark = pytest.mark.cluster
 ELECTION_S = 1.5
-"""Under the tests' timings, a node that can win the witness has done so by then."""
+"""The time within which a node that can get the witness's vote is elected, on short timings."""
 
 
 class KeyedPair(Pair):
@@ -28,7 +28,7 @@ class KeyedPair(Pair):
         self.until(alone, f"{trusted.name} is the writer, and needs no other vote")
 
     def assert_kept_out(self, revoked, trusted):
-        """It has the witness to itself while the trusted node is down."""
+        """Assert that `revoked` is not elected, even with the witness while `trusted` is down."""
         if trusted.alive:
             trusted.kill()
         time.sleep(ELECTION_S)
@@ -66,7 +66,7 @@ def test_the_writer_loses_its_role_and_its_vote(cluster, way):
         cluster.until_alone(trusted)
     cluster.assert_kept_out(revoked, trusted)
 
-    # The restarted daemon still knows whom it has to fence.
+    # The restarted daemon must still mark the revoked node for fencing.
     trusted.until("node_evicted", name=revoked.name)
     revoked.kill()
     cluster.list_keys(revoked, keygen(revoked.state_dir, rotate=True).public)
@@ -101,7 +101,7 @@ def test_a_deleted_line_removes_one_of_two(cluster):
 @pytest.mark.extended
 def test_a_writer_that_keeps_its_role_is_revoked_only_by_force(cluster, capsys):
     revoked, trusted = cluster.roles()
-    (revoked.faults / "cut").touch()  # its links stay up, but no request reaches the writer
+    (revoked.faults / "cut").touch()  # The writer's links stay up, but it receives no request.
     cluster.list_keys(revoked, "revoked")
     assert adm(trusted, "--reload") == 1
     assert f"power {revoked.name} off" in capsys.readouterr().err

@@ -68,7 +68,7 @@ class Server:
 
     @contextmanager
     def child(self):
-        """A pidfd of its qemu-nbd, readable once that has exited."""
+        """Yield a pidfd of the server's qemu-nbd, which becomes readable when qemu-nbd exits."""
         pid = self.process.pid
         pidfd = os.pidfd_open(int(Path(f"/proc/{pid}/task/{pid}/children").read_text()))
         try:
@@ -88,7 +88,7 @@ class Server:
 
     @contextmanager
     def connection(self):
-        """By hand, because these tests leave a request unanswered."""
+        """Yield a raw socket after the NBD handshake, so a test can leave a request unanswered."""
         with socket.create_connection(("127.0.0.1", self.port), LIMIT_S) as client:
             with client.makefile("rb") as replies:
                 assert replies.read(18).startswith(b"NBDMAGIC")
@@ -239,7 +239,7 @@ def test_a_surviving_qemu_nbd_cannot_reach_a_later_activation(cluster):
             victim.start()
             cluster.until(lambda: adm(victim, "--activate"), "the next activation", LIMIT_S)
             assert local_io(victim, "write -P 2 0 4k")
-            signal.pidfd_send_signal(child, signal.SIGCONT)  # it reconnects at once, and after 1 s
+            signal.pidfd_send_signal(child, signal.SIGCONT)  # qemu-nbd reconnects now and in 1 s.
             assert local_io(victim, "sleep 1500", "read -P 2 0 4k")
             server.process.send_signal(signal.SIGCONT)
             assert client.recv(16) == b"", "neither a success nor an error"
@@ -252,7 +252,7 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
     with Server(node, "r") as server:
         server.until("listening")
         with server.connection(), server.child() as child:
-            signal.pidfd_send_signal(child, signal.SIGSTOP)  # so that it misses the end of file
+            signal.pidfd_send_signal(child, signal.SIGSTOP)  # qemu-nbd must not exit due to EOF.
             server.process.kill()
             server.process.wait()
             assert select.select([child], [], [], 10)[0]
@@ -265,7 +265,7 @@ def test_qemu_nbd_dies_with_its_parent_and_the_next_server_cleans_up(cluster):
 
 
 def test_a_clean_daemon_stop_gives_the_client_no_error(cluster):
-    """Without a lease the write waits in the daemon, so the stop is certain to meet it."""
+    """Without an I/O lease, the write waits in the daemon, so it is in flight during the stop."""
     node = follower(cluster)
     others = [daemon for daemon in cluster.living if daemon is not node]
     assert adm(node, "--activate")

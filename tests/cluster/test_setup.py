@@ -146,7 +146,7 @@ def test_from_one_node_to_two_and_back(hosts):
 
 @pytest.mark.extended
 def test_two_sites_with_etcd_as_the_witness(hosts):
-    # The shipped timings apply: a busy etcd can take longer than a short lease allows.
+    # Use the default timings, because a busy etcd can take longer than a short lease allows.
     for name in "ab":
         (hosts.base / name / "mdcluster.toml").write_text(hosts.settings.partition("[timing]")[0])
     with Etcd(hosts.base / "etcd") as etcd:
@@ -164,6 +164,6 @@ def test_two_sites_with_etcd_as_the_witness(hosts):
             return json.loads(hosts.mdcadm("b", "--cluster", "--json"))
 
         assert status()["witness"]["kind"] == "etcd"
-        wait_for(lambda: status()["writer"] == "a")  # b may win the first election
-        wait_for(lambda: status()["quorum"]["alive"] == 3)  # b has seen the new writer in etcd
+        wait_for(lambda: status()["writer"] == "a")  # Node b may win the first election.
+        wait_for(lambda: status()["quorum"]["alive"] == 3)  # Node b has seen a's term in etcd.
         assert "a was fenced after" in hosts.mdcadm("b", "--fence-drill", "a")

@@ -1,4 +1,4 @@
-"""A spectator's reads are bounded in staleness, with real daemons."""
+"""The bound on how stale a spectator's reads can be, with real daemons."""
 
 import asyncio
 
@@ -48,7 +48,7 @@ async def test_reads_stop_while_cut_off_and_resume(tmp_path):
             for voter in voters:
                 voter.freeze()
             spectator.thaw()
-            for _ in range(4):  # whichever member has its turn
+            for _ in range(4):  # Reads rotate among the members, and must fail on each.
                 with pytest.raises(NbdRequestError):
                     await live.read(0, 4096)
             assert await snapshot.read(0, 4096) == OLD

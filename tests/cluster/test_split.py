@@ -16,7 +16,7 @@ SPLIT = "--split /dev/md/r --name=snap"
 
 
 class Admin:
-    """An array r on a new cluster, and mdcadm on its nodes."""
+    """Starts the cluster with an array `r`, and runs mdcadm command lines on its nodes."""
 
     def __init__(self, cluster, capsys, legs, voters):
         self._cluster, self._capsys = cluster, capsys
@@ -120,7 +120,7 @@ def test_wrong_requests_change_nothing(tmp_path, capsys):
 
 
 async def test_the_writer_dies_and_a_reader_is_lost(tmp_path, capsys):
-    """The dead writer's bits are kept for the rejoin, also with one copy left."""
+    """The dead writer's bitmap bits are kept for --rejoin, even with only one member in sync."""
     with ProofCluster(tmp_path) as cluster:
         admin = Admin(cluster, capsys, legs=2, voters=3)
         writer = cluster.writer()

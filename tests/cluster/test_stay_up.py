@@ -1,4 +1,4 @@
-"""On the shipped timings, pauses, slow disks and many arrays cost neither hosts nor elections."""
+"""Pauses, slow disks and many arrays, which must cause no needless fencing or elections."""
 
 import json
 import os
@@ -61,7 +61,7 @@ def test_the_writer_of_64_arrays_is_replaced_once(tmp_path):
         ProofCluster(tmp_path, nodes, default_timings=True) as cluster,
     ):
         for daemon in cluster.daemons.values():
-            (daemon.faults / "short-scan").touch()  # or each create reads all earlier members
+            (daemon.faults / "short-scan").touch()  # Each --create would scan all earlier members.
             daemon.start()
         writer = cluster.writer(120)
         term = writer.status().term

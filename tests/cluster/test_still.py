@@ -1,4 +1,4 @@
-"""--readonly and --pause: true on every node when answered, over writers and restarts."""
+"""--readonly and --pause, which must hold on every node, across writer changes and restarts."""
 
 import json
 import uuid
@@ -22,7 +22,7 @@ def change(daemon: Daemon, verb: Verb) -> None:
 
 
 async def writes(path: Path) -> bool:
-    """Whether an application may write."""
+    """Whether a write through the NBD socket `path` succeeds."""
     client = await NbdClient.connect(path, "r")
     try:
         await client.write(0, b"\0" * 4096, fua=False)
@@ -58,7 +58,7 @@ async def test_read_only_on_every_node(tmp_path: Path) -> None:
 
 
 def _made(cluster: ProofCluster, verb: Verb) -> bool:
-    """Clients that have gone may be seen late."""
+    """Try the change. Return False if the array is in use, since disconnects are noticed late."""
     try:
         change(cluster.living[0], verb)
     except RefusedError as error:

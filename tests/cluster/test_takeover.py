@@ -1,4 +1,4 @@
-"""The writer killed at random moments of a resync, with clients writing on all nodes."""
+"""Takeovers after the writer is killed at a random point of a resync, while all nodes write."""
 
 import random
 import time
@@ -25,14 +25,14 @@ ROUNDS = 4
 IMAGE_MIB = 21
 TAKEOVER_S = 5.0
 WINDOW_S = 0.06
-"""How long a window and the pause behind it take."""
+"""The time from the start of one window to the start of the next."""
 
 
 @pytest.mark.parametrize(
     "settings", [pytest.param(PACED, marks=pytest.mark.extended), FAST], ids=["paced", "full speed"]
 )
 def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
-    """Four times each: windows apart, and windows that overlap."""
+    """A paced resync suspends one window at a time. At full speed, it announces a window ahead."""
     rng = random.Random(settings)
     with ProofCluster(tmp_path, settings=settings) as cluster:
         for name in cluster.daemons:
@@ -45,7 +45,7 @@ def test_writer_killed_in_mid_resync(tmp_path: Path, settings: str) -> None:
 
 
 def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
-    """A new array; its resync; the writer's end; the rest of the resync by another writer."""
+    """Create an array, kill the writer during the resync, and check that its successor finishes."""
     array = f"r{number}"
     images = [cluster.image(f"{array}-{leg}", IMAGE_MIB) for leg in range(2)]
     for image in images:
@@ -59,7 +59,7 @@ def one_round(cluster: ProofCluster, number: int, rng: random.Random) -> None:
     with Workload(sockets, blocks, number) as load:
         moment = rng.randrange(size)
         writer = cluster.until_synced_to(array, moment)
-        time.sleep(rng.uniform(0, WINDOW_S))  # anywhere between the last window and the next
+        time.sleep(rng.uniform(0, WINDOW_S))  # Kill at a random point within a window.
         writer.kill()
         cluster.writer(TAKEOVER_S, not_=writer.name)
         load.progress([daemon.name for daemon in cluster.living])

@@ -1,4 +1,4 @@
-"""Timings change in a running cluster."""
+"""Changing the timings of a running cluster."""
 
 import pytest
 
@@ -44,7 +44,7 @@ def test_timings_change_once_every_file_agrees_and_can_be_reset(tmp_path):
             )
             edit(last, 1500)
             last.stop()
-            last.start()  # a restart does as well as a reload
+            last.start()  # A restart reads the new timings, just as a reload does.
             until_lease(cluster, 2000, 1500)
             load.progress(cluster.daemons)
         assert writer.status().term == term

@@ -1,4 +1,4 @@
-"""Two daemons under verifying clients: with each witness, and with none."""
+"""Two-node clusters under a verifying workload, with each kind of witness and without one."""
 
 import json
 import subprocess
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 
 class Disk:
-    """Goes and comes as `Etcd` does."""
+    """A quorum disk. Like `Etcd`, it has `kill` and `start`, which hide and restore the disk."""
 
     def __init__(self, path):
         with path.open("wb") as file:
@@ -218,7 +218,7 @@ def test_continue_without_a_witness(tmp_path):
         assert b.status().continues_without == ""
         assert mdcinspect.main(["verify", str(cluster.legs[1])]) == 0
 
-        # b dies after marking the members, before it has committed anything.
+        # Simulate that b dies after marking the members, before it has committed anything.
         a.kill()
         b.kill()
         store = Store.open(b.state_dir, fresh=False)

@@ -1,4 +1,4 @@
-"""Rolling upgrades from earlier releases, on their default timings, under verifying writers."""
+"""Rolling upgrades from earlier releases, on their default timings, under a verifying workload."""
 
 import subprocess
 import sys
@@ -123,12 +123,12 @@ def upgrade(cluster, old, loads, version, level):
     cluster.make_writer(old, "a")
     status = cluster["b"].status()
     assert (status.feature_level, status.to_upgrade) == (level, ("c",) if level < LEVEL else ())
-    shown = "0.2" if level == FIRST_LEVEL else version  # the first release does not send it
+    shown = "0.2" if level == FIRST_LEVEL else version  # The first release sends no version.
     assert [node.version for node in status.nodes] == [VERSION, VERSION, shown]
     if level == FIRST_LEVEL:
         refusal = cluster.mdcadm(NEW, "b", "--stop", "--local", "/dev/md/one", "--json", code=1)
         assert "upgrade and start mdclusterd on c" in refusal
-    cluster.install("a", old, loads)  # back, with a journal that it wrote as the new writer
+    cluster.install("a", old, loads)  # Downgrade a node whose journal the new code wrote as writer.
     cluster.install("c", NEW, loads)
     cluster.install("a", NEW, loads)
     for daemon in cluster.living if level == FIRST_LEVEL else ():

@@ -1,4 +1,4 @@
-"""Disks with a past: partition tables, overwritten superblocks, and other data offsets."""
+"""Previously used disks: partition tables, overwritten superblocks, and other data offsets."""
 
 import struct
 import subprocess

@@ -1,4 +1,4 @@
-"""The voter set follows clusterips, by commits, while arrays run."""
+"""Changes of the voter set, which follows clusterips through commits while arrays run."""
 
 import shutil
 import signal
@@ -13,7 +13,7 @@ from tests.cluster.test_still import writes
 
 
 def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None:
-    """The removed node stops the array and leaves in order: nobody has to fence it."""
+    """The removed node stops the array and leaves cleanly, so it needs no fencing."""
     with ProofCluster(tmp_path, nodes=4) as cluster:
         old = [cluster[name] for name in "abc"]
         cluster.write_clusterips("abc")
@@ -40,7 +40,7 @@ def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None
 
 
 def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> None:
-    """Until then it has no vote, and everybody says what helps."""
+    """The new host has no vote until --admit, and the writer's status recommends that command."""
     with ProofCluster(tmp_path) as cluster:
         cluster.start_all()
         cluster.writer()
@@ -61,7 +61,7 @@ def test_a_new_host_in_the_place_of_an_old_one_is_admitted(tmp_path: Path) -> No
 
 
 async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
-    """Of two voters one becomes a spectator, and a voter again."""
+    """One of two voters becomes a spectator, and then a voter again."""
     with ProofCluster(tmp_path, nodes=2) as cluster:
         cluster.start_all()
         old = cluster.writer()
@@ -86,7 +86,7 @@ async def test_roles_change_with_a_restart(tmp_path: Path) -> None:
 
 
 def test_the_last_but_one_voter_goes(tmp_path: Path) -> None:
-    """It cannot read the file in which it has no line, and need not."""
+    """The removed voter need not reload, and could not load a clusterips file that omits it."""
     with ProofCluster(tmp_path, nodes=2) as cluster:
         cluster.start_all()
         cluster["a"].ask(Verb.TRANSFER, NodeArgs("move", "a"))

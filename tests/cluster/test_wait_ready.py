@@ -1,4 +1,4 @@
-"""mdcadm --wait-ready and [policy] degraded_wait_ms, through a cold start."""
+"""mdcadm --wait-ready and `[policy] degraded_wait_ms` during a cold start."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor

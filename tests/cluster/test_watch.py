@@ -1,4 +1,4 @@
-"""--watch on a terminal, over a resync, the restart of its daemon and the loss of the writer."""
+"""--watch on a terminal during a resync, a restart of its daemon, and the loss of the writer."""
 
 import json
 import subprocess
@@ -35,7 +35,7 @@ def test_a_resync_a_restart_and_a_lost_writer_are_seen(tmp_path: Path) -> None:
             terminal.until(lambda text: "resync [=" in text and "KiB/s" in text)
             before = len(terminal.sent)
             terminal.until(lambda text: "resync [===========" in text)
-            sent = terminal.sent[before:]  # only the lines that change are drawn again
+            sent = terminal.sent[before:]  # --watch must redraw only the lines that change.
             assert sent.count(b"Nodes: ") < max(sent.count(b"resync ["), 2)
             cluster.until_in_sync("r")
             terminal.until(lambda text: "resync" not in text.partition("Events")[0])

@@ -1,4 +1,4 @@
-"""What `--why` tells of arrays of the cluster that its nodes know nothing of."""
+"""--why with lost, outdated or full state directories, and with clusterips files that differ."""
 
 import json
 import resource
@@ -41,7 +41,7 @@ def test_an_array_of_a_cluster_that_forgot_it_is_told_until_it_is_taken_over(
 def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
     tmp_path: Path,
 ) -> None:
-    """It has forgotten commits that its members show; the way out is that of the guide."""
+    """The members show commits that the nodes have lost. The cure is from TROUBLESHOOTING.md."""
     with Cluster(tmp_path) as cluster:
         images = [cluster.image(f"m{leg}", 13) for leg in range(3)]
         cluster.start_all()
@@ -50,7 +50,7 @@ def test_a_cluster_put_back_to_old_state_directories_says_why_it_writes_nothing(
             daemon.stop()
             shutil.copytree(daemon.state_dir, daemon.base / "old")
         cluster.start_all()
-        cluster.raise_term(by=5)  # more than the restored nodes may spend on elections
+        cluster.raise_term(by=5)  # The restored nodes must not reach this term by elections.
         for change in ("--add", "--remove") * 2:
             assert mdcadm(cluster["a"], "r", change, str(images[2])).code == 0
         for daemon in cluster.daemons.values():
@@ -95,7 +95,7 @@ def test_a_node_that_cannot_store_a_change_is_named_by_the_writer(tmp_path: Path
 
 
 def test_a_node_that_the_others_refuse_says_why(tmp_path: Path) -> None:
-    """Its clusterips calls another node otherwise."""
+    """Node c's clusterips file has a different name for node a."""
     with Cluster(tmp_path) as cluster:
         cluster.start_all()
         odd, other = cluster["c"], cluster["a"]
