@@ -1,1 +1,1 @@
-"""Real daemons over the kernel's md in the lab's guests, and what is proved of them."""
+"""Harnesses that run real daemons with the kernel driver in the lab's guests."""

@@ -19,7 +19,7 @@ def _syscall(*arguments):
 
 
 def request(tag, opcode, fd, buffer=None, offset=0, flags=0):
-    """One iocb. The buffer must outlive the request."""
+    """Build an iocb. The caller must keep `buffer` alive until the request completes."""
     address = ctypes.addressof(ctypes.c_char.from_buffer(buffer)) if buffer else 0
     length = len(buffer) if buffer else 0
     packed = IOCB.pack(tag, 0, flags, opcode, 0, fd, address, length, offset, 0, 0, 0)
@@ -33,12 +33,12 @@ class Context:
         _syscall(IO_SETUP, depth, ctypes.byref(self._id))
 
     def submit(self, requests):
-        """All in one system call, which sleeps for as long as md keeps one of them waiting."""
+        """Submit all requests in one system call, which sleeps while md blocks any of them."""
         pointers = (ctypes.c_void_p * len(requests))(*map(ctypes.addressof, requests))
         assert _syscall(IO_SUBMIT, self._id, len(requests), pointers) == len(requests)
 
     def completions(self):
-        """Wait for at least one. A list of (tag, bytes transferred or -errno)."""
+        """Wait for a completion. Return a list of (tag, bytes transferred or -errno)."""
         events = ctypes.create_string_buffer(EVENT.size * self._depth)
         while True:
             try:
@@ -49,8 +49,8 @@ class Context:
             return [(tag, result) for tag, _, result, _ in found]
 
     def write_fua(self, fd, buffer, offset):
-        """One FUA write. A synchronous O_DSYNC write would be followed by a flush, which md holds
-        back after a failure, and that would hide an early acknowledgement."""
+        """Do one FUA write. A synchronous O_DSYNC write would be followed by a flush. md blocks
+        that flush after a failure, which would hide an early acknowledgement."""
         self.submit([request(0, WRITE, fd, buffer, offset, os.RWF_DSYNC)])
         ((_, result),) = self.completions()
         if result < 0:

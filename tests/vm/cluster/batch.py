@@ -1,8 +1,8 @@
-"""Runs in a guest: submits one asynchronous request per block, all at once.
+"""Guest program that submits one asynchronous request per block, all at once.
 
     python -I -S tests/vm/cluster/batch.py DEVICE read|write|flush VERSION BLOCK...
 
-Prints `BLOCK ok` or `BLOCK <error>` as each completes. A read must find the given version.
+It prints `BLOCK ok` or `BLOCK <error>` for each completion. A read must find the given version.
 """
 
 import mmap

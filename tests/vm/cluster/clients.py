@@ -1,13 +1,13 @@
-"""Runs in a guest: writers and a reader of one array, which know what every block may hold.
+"""Guest program whose threads write to an array and check its reads for stale data.
 
     python -I tests/vm/cluster/clients.py '{"device": "/dev/md/data", ...}'
 
-Nodes tell each other every write that was acknowledged, so a reader holds what it reads against the
-writes of all nodes: who hears that a version was acknowledged must never read an older one. What a
-node knows to be acknowledged is one number a block, in memory; it is saved on the guest's own disk
-several times a second, so it survives a power cut, its own or that of the node it was heard from.
+Each node announces its acknowledged writes to the others over UDP. A node that has heard of a
+version of a block must never read an older version. Each node keeps the newest acknowledged version
+of every block, and saves this table to its own disk several times a second. The table therefore
+survives a power cut of this node or of the node that wrote the block.
 
-Its last line tells what came of it; before, one stands in the status file, several times a second.
+The program writes its `Tally` to the status file just as often, and prints it as its last line.
 """
 
 import json
@@ -32,16 +32,16 @@ from tests.vm.cluster import aio
 PORT = 4711
 SAVE_S = 0.25
 END_S = 8.0
-"""How long a request may last on before it is told of as stuck."""
+"""Time after SIGTERM until a request that is still pending is reported as stuck."""
 
 
 @dataclass(frozen=True, slots=True)
 class Orders:
-    """What to do, as JSON on the command line.
+    """The program's parameters, passed as JSON on the command line.
 
-    numbers: of all blocks; block i belongs to node i % nodes. known: where what is acknowledged
-    is saved. life: differs from that of every earlier run, and grows; versions start above it.
-    fua: write as databases do, by asynchronous I/O with forced unit access.
+    `numbers` lists all blocks, and entry i belongs to node i % nodes. `known` is the file for the
+    acknowledged versions. `life` must rise with every run, because it is the high part of each
+    version. `fua` selects asynchronous writes with forced unit access, as databases use.
     """
 
     device: str
@@ -60,7 +60,7 @@ class Orders:
 
 @dataclass(slots=True)
 class Tally:
-    """What came of it so far."""
+    """Counters and failures so far. `errors` are I/O errors, and `problems` are wrong data."""
 
     writes: int = 0
     reads: int = 0
@@ -73,7 +73,7 @@ class Tally:
 
 
 class Clients:
-    """All threads of this node."""
+    """This node's threads: writers, a reader, and a receiver of announcements."""
 
     def __init__(self, orders: Orders) -> None:
         self._orders = orders
@@ -87,7 +87,7 @@ class Clients:
         self._load()
 
     def run(self) -> None:
-        # Not by a handler: one that comes while this thread looks at the event would wait for it.
+        # A signal handler could deadlock on `_end`'s lock, so use `sigtimedwait` instead.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
         works = [("hear", self._hear)]
         if not self._orders.write_only:
@@ -106,9 +106,9 @@ class Clients:
         self._tally.stuck = [what for _, what in list(self._busy.values())]
         self._save()
         print(json.dumps(asdict(self._tally)), flush=True)
-        os._exit(0)  # whoever is stuck in the kernel would keep us
+        os._exit(0)  # A normal exit could wait for a thread that is stuck in the kernel.
 
-    # --- what is known -----------------------------------------------------------------------
+    # --- acknowledged versions ---------------------------------------------------------------
 
     def _load(self) -> None:
         try:
@@ -119,7 +119,7 @@ class Clients:
             self._known = array("Q", data)
 
     def _save(self) -> None:
-        """Numbers only grow, so a state saved in part is one that was, too."""
+        """Save the versions and the status. A partial save is safe, because versions only grow."""
         file = os.open(self._orders.known, os.O_WRONLY | os.O_CREAT, 0o600)
         os.pwrite(file, bytes(self._known), 0)
         os.fdatasync(file)
@@ -143,7 +143,7 @@ class Clients:
             if node != self._orders.node:
                 try:
                     self._socket.sendto(text, (peer, PORT))
-                except OSError:  # cut off: it does not know, so it checks less
+                except OSError:  # A peer that misses an announcement only checks less strictly.
                     continue
 
     # --- reading and writing ------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Clients:
         self._guarded(work)
 
     def _read_one(self, file: int, buffer: mmap.mmap, index: int) -> None:
-        """A read that meets a write may be torn: then it is no sample, unless it stays so."""
+        """Read and check a block. Retry a torn read, since it may have raced with a write."""
         at, tally = self._orders.numbers[index], self._tally
         for _ in range(20):
             at_least = self._known[index]

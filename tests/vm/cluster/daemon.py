@@ -1,8 +1,8 @@
-"""`mdclusterd` for the proofs: the shipped one, but it holds nothing while a file says so.
+"""`mdclusterd` for the VM tests, with a switch that disables suspended ranges.
 
     python -m tests.vm.cluster.daemon
 
-Only the control run makes that file: where ranges are not held, blocks must differ in the end.
+Only the control test creates the file `NO_HOLDS`. The members must then differ after a resync.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""A one-node cluster whose array has one member that a test breaks, and batches of I/O to it."""
+"""Rig for error gate tests: a one-node cluster, a member that can break, and batches of I/O."""
 
 import itertools
 from pathlib import Path
@@ -13,15 +13,15 @@ from tests.vm.lab.disks import make_image
 
 BATCH = Path(__file__).with_name("batch.py")
 CHUNK_BLOCKS = 16
-"""Both raid10's chunk and the bitmap's."""
+"""The size of a raid10 chunk and of a bitmap chunk."""
 DISKS = {1: ("d1", "d2"), 10: ("d1", "d2", "d3", "d4")}
 PAIR = {1: ("d1", "d2"), 10: ("d3", "d4")}
-"""The member that breaks, and its mirror. An idle array reads from the first of a pair.
-raid10 ignores `blocked` from role 2 on."""
+"""By RAID level: the member that breaks, and its mirror. An idle array reads from the first member
+of a pair. The raid10 pair has roles 2 and 3, where md ignores `blocked`."""
 
 
 class Batch:
-    """batch.py in the guest. `blocks` maps the array's block numbers to the member's."""
+    """A run of `batch.py` in the guest. `blocks` maps the array's block numbers to the member's."""
 
     _serial = itertools.count()
 
@@ -31,7 +31,7 @@ class Batch:
         self._process = guest.spawn(f"batch{next(self._serial)}", ["python", "-I", "-S", *words])
 
     def completed(self):
-        """The blocks whose requests have completed. All of them must have succeeded."""
+        """Return the blocks whose requests have completed, and assert that none has failed."""
         lines = self._process.output().split("\n")[:-1]
         assert all(line.endswith(" ok") for line in lines), (self.operation, lines)
         return [int(line.split()[0]) for line in lines]
@@ -44,7 +44,7 @@ class Batch:
         return self._process.guest.run(stacks, check=False).ok or self.is_done()
 
     def missing_on(self, image):
-        """The acknowledged writes that this member does not have."""
+        """Return the blocks whose writes were acknowledged but are missing from `image`."""
         acknowledged = self.completed()
         data = data_area(image)
         return [
@@ -57,7 +57,7 @@ class Batch:
 
 
 class GateRig:
-    """Tests share it: `begin` keeps the daemon and the array if the last test left them healthy."""
+    """A cluster that tests share. `begin` reuses it if the last test left it healthy."""
 
     def __init__(self, lab):
         self.lab = lab
@@ -103,11 +103,11 @@ class GateRig:
         self._data_offset_sectors = superblock(self.lab.image(self.member)).data_offset_sectors
 
     def sector(self, block):
-        """The member's sector at which this block of its data area begins."""
+        """Return the member's sector at which this block of its data area begins."""
         return self._data_offset_sectors + block * BLOCK_BYTES // 512
 
     def submit(self, operation, member_blocks):
-        """Requests to the array for these blocks of the member's data area."""
+        """Submit array requests that map to these blocks of the member's data area."""
         blocks = {self._array_block(block): block for block in member_blocks}
         self.batches.append(Batch(self.guest, operation, self._version, blocks))
         return self.batches[-1]
@@ -130,14 +130,14 @@ class GateRig:
         return "(F)" in self.cluster.mdstat(self.guest.name)
 
     def early(self):
-        """The number of acknowledged writes and flushes that the broken member has not done."""
+        """Count the acknowledged writes and flushes that the broken member has not carried out."""
         image = self.lab.image(self.member)
         writes = (len(b.missing_on(image)) for b in self.batches if b.operation == "write")
         flushes = (len(b.completed()) for b in self.batches if b.operation == "flush")
         return sum(writes) + sum(flushes)
 
     def finish(self):
-        """The member is failed, all I/O succeeds, and a re-add makes the pair equal again."""
+        """Check that the member fails, all I/O succeeds, and a re-add makes the mirrors equal."""
         cluster = self.cluster
         wanted = dict.fromkeys(DISKS[self.level], "in_sync")
         cluster.until(

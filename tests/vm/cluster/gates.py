@@ -2,13 +2,13 @@
 
 GATE_PREFIX = "mdcluster-gate-"
 NO_GATES = "error_gate = false\n"
-"""A line for the table [driver]."""
+"""The line in the `[driver]` table of the settings that disables error gates."""
 
 
 def md_devices(guest, array="data"):
-    """The device-mapper names of the devices that md uses as members."""
+    """Return the device-mapper names of the devices that md uses as members."""
     names = f"cat /sys/block/md_{array}/md/dev-*/block/dm/name"
-    return sorted(guest.run(names, check=False).lines)  # a member may go meanwhile
+    return sorted(guest.run(names, check=False).lines)  # `cat` fails if a member disappears.
 
 
 def existing(guest):
@@ -20,12 +20,12 @@ def gate_name(guest, disk):
 
 
 def is_gated(guest, disks, array="data"):
-    """Whether md uses exactly these disks, each through its gate."""
+    """Whether md uses exactly these disks, each through its error gate."""
     return md_devices(guest, array) == sorted(gate_name(guest, disk) for disk in disks)
 
 
 def is_closed(guest, disk):
-    """Whether the disk's gate has failed the path to the disk, and so queues all I/O."""
+    """Whether the disk's error gate has failed its path, and therefore queues all I/O."""
     name = gate_name(guest, disk)
     number = name.removeprefix(GATE_PREFIX).replace("_", ":")
     return f" {number} F " in guest.run(["dmsetup", "status", "--noflush", name]).out

@@ -1,11 +1,11 @@
-"""`mdclusterd` with the kernel driver in every guest of a lab, asked from the host.
+"""A cluster of `mdclusterd` with the kernel driver in a lab's guests, controlled from the host.
 
 >>> cluster = VmCluster(lab)
 >>> cluster.start_all()
 >>> cluster.create("data", "d1", "d2")
 
-Guests without KVM are slow: a daemon takes seconds to start, a quiet machine stands still for half
-a second. The default timings must bear that, and every wait here has a wide limit.
+Guests without KVM are slow: a daemon takes seconds to start, and even an idle guest can stall for
+half a second. The default timings must tolerate that, and every wait here has a generous timeout.
 """
 
 import json
@@ -28,20 +28,20 @@ from tests.agreement import agreed_writer
 from tests.vm.lab import Guest, GuestProcess, Lab, LabError
 
 LIMIT_S = 150.0
-"""Longest wait for anything; a quiet machine needs a tenth of it."""
+"""Default timeout of every wait. An unloaded host needs about a tenth of it."""
 POLL_S = 0.2
 FENCE_AGENT = Path(__file__).parents[1] / "fence_lab"
 ANSWER_S = 30.0
 PATIENCE_S = 5.0
-"""A daemon that was killed is not back before the test starts it."""
+"""How long clients retry a lost connection. It is short because only tests restart daemons."""
 TIMING = {"device_timeout_ms": 10100}
-"""This describes the lab's disks. All other timings are the shipped defaults."""
+"""The timeout of the lab's disks. All other timings are the shipped defaults."""
 SLOW_RESYNC = "[resync]\nspeed_max_kib = 4096\nwindow_min_kib = 1024\nwindow_max_kib = 2048\n"
-"""A resync of 20 MiB that lasts long enough to break something in it."""
+"""Settings under which a resync of 20 MiB lasts long enough to inject a fault."""
 
 
 class TooLongError(AssertionError):
-    """What was waited for did not happen in time."""
+    """A wait has timed out."""
 
 
 def timing(**changes: int) -> Timing:
@@ -49,7 +49,7 @@ def timing(**changes: int) -> Timing:
 
 
 class VmCluster:
-    """The daemons of a lab's guests; a guest that was booted again gets a new one by `start`."""
+    """The daemons in a lab's guests. After a guest reboots, call `start` for a new daemon."""
 
     command: Sequence[str] = ("python", "-m", "tests.vm.cluster.daemon")
 
@@ -64,10 +64,8 @@ class VmCluster:
         watchdog_ms: int = 0,
         driver: str = "",
     ) -> None:
-        """settings: more of mdcluster.toml. driver: more lines for its table [driver].
-
-        watchdog_ms: fenced by softdog, not by the agent.
-        """
+        """`settings` is appended to `mdcluster.toml`, and `driver` to its `[driver]` table.
+        A nonzero `watchdog_ms` selects fencing by softdog instead of the lab's fence agent."""
         self.lab = lab
         self.driver = driver
         self._watchdog_ms = watchdog_ms
@@ -81,7 +79,7 @@ class VmCluster:
     # --- daemons -----------------------------------------------------------------------------
 
     def configure(self, guest: Guest, *, timing: Mapping[str, int] | None = None) -> None:
-        """Its /etc/clusterips and /etc/mdcluster.toml, which survive its power cuts."""
+        """Write and sync the guest's `/etc/clusterips` and `/etc/mdcluster.toml`."""
         lines = (f"{one.address} {one.name}{self._options(one.name)}\n" for one in self.lab.guests)
         spans_ms = {**TIMING, "watchdog_ms": self._watchdog_ms, **(timing or {})}
         spans = "".join(f"{name} = {ms}\n" for name, ms in spans_ms.items())
@@ -98,7 +96,7 @@ class VmCluster:
         return " spectator" * (name in self._spectators)
 
     def _fencing(self) -> str:
-        """By the lab's fence device: whoever was switched off there is fenced at once."""
+        """Return the fence settings. With the agent, a power-off counts as a fence at once."""
         if self._watchdog_ms:
             return '[fence]\nwatchdog = "/dev/watchdog"\n'
         names = [guest.name for guest in self.lab.guests]
@@ -106,30 +104,30 @@ class VmCluster:
         return f'[fence.agent]\ncommand = "{FENCE_AGENT}"\nsettle_ms = 0\n{plugs}'
 
     def start(self, *names: str) -> None:
-        """Start the daemons of these guests (default: all); not waited for."""
+        """Start the daemons of these guests (default: all), without waiting for them."""
         for guest in self._guests(names):
             if self._watchdog_ms:
                 guest.run(f"modprobe softdog soft_margin={self._watchdog_ms // 1000}")
             self.daemons[guest.name] = guest.spawn("mdclusterd", list(self.command))
 
     def start_all(self) -> str:
-        """Configured, started, and led by a writer whose name is returned."""
+        """Configure and start all daemons, wait for an election, and return the writer's name."""
         for guest in self.lab.guests:
             self.configure(guest)
         self.start()
         return self.writer()
 
     def stop(self, name: str) -> int:
-        """SIGTERM, and the exit code."""
+        """Send SIGTERM to the daemon, and return its exit code."""
         self.daemons[name].signal(signal.SIGTERM)
         return self.daemons[name].wait(LIMIT_S)
 
     def freeze(self, name: str) -> None:
-        """SIGSTOP of the daemon alone: its arrays run on in the kernel."""
+        """Send SIGSTOP to the daemon. Its arrays keep running in the kernel."""
         self.daemons[name].signal(signal.SIGSTOP)
 
     def kill(self, name: str) -> None:
-        """kill -9 of the daemon alone: its arrays run on in the kernel."""
+        """Send SIGKILL to the daemon. Its arrays keep running in the kernel."""
         self.daemons[name].kill()
 
     def power_cut(self, name: str) -> None:
@@ -137,12 +135,12 @@ class VmCluster:
         self.gone(name)
 
     def gone(self, name: str) -> None:
-        """Its guest has ended."""
+        """Forget the daemon and the client of a guest that has been powered off."""
         self.daemons.pop(name, None)
         self._clients.pop(name, None)
 
     def come_back(self, *names: str) -> None:
-        """Boot these guests at once, and start their daemons."""
+        """Boot these guests in parallel, and start their daemons."""
         for name in names:
             self.lab[name].start()
         for name in names:
@@ -150,11 +148,11 @@ class VmCluster:
         self.start(*names)
 
     def ended(self, name: str) -> bool:
-        """Whether its daemon has ended, or its guest."""
+        """Whether the daemon has exited or its guest is off."""
         return not self.lab[name].alive or self.daemons[name].poll() is not None
 
     def forget(self) -> None:
-        """Nothing runs any more: the lab was, or is, reset."""
+        """Forget all daemons and clients. Call this before or after a reset of the lab."""
         self.daemons.clear()
         self._clients.clear()
 
@@ -171,7 +169,7 @@ class VmCluster:
     def _guests(self, names: Iterable[str]) -> list[Guest]:
         return [self.lab[name] for name in names] or self.lab.guests
 
-    # --- asking ------------------------------------------------------------------------------
+    # --- control requests --------------------------------------------------------------------
 
     def proposal(self) -> str:
         return str(uuid.uuid4())
@@ -186,26 +184,26 @@ class VmCluster:
         return self.client(name).ask(Verb.STATUS, NoArgs(), ClusterStatus)
 
     def detail(self, array: str = "data", via: str = "") -> ArrayDetail:
-        """The array as the writer (or `via`) sees it."""
+        """Return the array's detail from the node `via`, by default the writer."""
         return self.client(via or self.writer()).ask(Verb.DETAIL, ArrayArgs(array), ArrayDetail)
 
     def why(self, via: str = "") -> str:
-        """All that waits, as the writer (or `via`) sees it."""
+        """Return the waits that `--why` reports on the node `via`, by default the writer."""
         found = self.client(via or self.writer()).ask(Verb.WHY, NoArgs(), WhyData)
         return "\n".join(f"{w.subject}: {w.reason} until {w.ends}" for w in found.waiting)
 
     def change(self, verb: Verb, device: str, array: str = "data", via: str = "") -> None:
-        """Fail, remove, add or re-add a member; device: as `d1`."""
+        """Fail, remove, add or re-add a member. `device` is a disk's name, such as `d1`."""
         args = MemberArgs(self.proposal(), array, f"/dev/mapper/{device}")
         self.client(via or self.writer()).call(verb, args)
 
     def fence_ack(self, name: str, via: str = "") -> None:
-        """An administrator says that this node is dead for certain, and it had better be."""
+        """Confirm manually that the node is fenced. The caller must be sure that it is off."""
         args = NodeArgs(self.proposal(), name)
         self.client(via or self.writer()).call(Verb.FENCE_ACK, args)
 
     def writer(self, among: Iterable[str] = (), limit_s: float = LIMIT_S, not_: str = "") -> str:
-        """The one that all daemons that live (or these) agree on, with a lease that runs."""
+        """Wait until the live nodes (or `among`) agree on a leased writer other than `not_`."""
         wanted = list(among)
         found: list[str] = []
 
@@ -219,7 +217,7 @@ class VmCluster:
         return found[0]
 
     def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> float:
-        """Ask again and again; how long it took."""
+        """Poll until `reached` is true, and return the elapsed seconds."""
         began_s = time.monotonic()
         while not self._quietly(reached):
             if time.monotonic() > began_s + limit_s:
@@ -232,7 +230,7 @@ class VmCluster:
             return reached()
         except RefusedError:
             raise
-        except ControlError:  # just now not there
+        except ControlError:  # The daemon is unreachable for the moment.
             return False
 
     # --- arrays ------------------------------------------------------------------------------
@@ -241,7 +239,7 @@ class VmCluster:
         return self.lab.image(disk)
 
     def still(self, verb: Verb, array: str = "data") -> None:
-        """Pause the copying in an array, or resume it."""
+        """Pause or resume the array's sync operations, depending on `verb`."""
         self.client(self.writer()).call(verb, StillArgs(self.proposal(), array))
 
     def create(
@@ -253,7 +251,7 @@ class VmCluster:
         level: int = 1,
         options: str = "",
     ) -> None:
-        """By mdadm's words; it runs on all guests when this returns."""
+        """Run `mdcadm --create`, and wait until the array runs on all guests."""
         guest = self.lab[via or self.writer()]
         paths = " ".join(f"/dev/mapper/{disk}" for disk in disks)
         line = f"mdcadm --create /dev/md/{array} --run -l{level} -n{len(disks)} {options} {paths}"
@@ -263,7 +261,7 @@ class VmCluster:
         self.until_running(array, *self.daemons)
 
     def until_running(self, array: str, *names: str, limit_s: float = LIMIT_S) -> None:
-        """Until exactly these are listed (spectators never are), and /dev/md/NAME is there."""
+        """Wait until exactly these voters run the array, and each named guest has its device."""
         wanted = set(names) - self._spectators
 
         def runs() -> bool:
@@ -275,7 +273,7 @@ class VmCluster:
         self.until(runs, f"{array} runs on {sorted(wanted)}", limit_s)
 
     def until_in_sync(self, array: str = "data", limit_s: float = LIMIT_S) -> float:
-        """Until no pass is open, none is due, no slot of a dead life waits; how long it took."""
+        """Wait until no sync runs or is due, and no bitmap slot is dirty. Return the seconds."""
 
         def settled() -> bool:
             now = self.detail(array)
@@ -286,7 +284,7 @@ class VmCluster:
         return self.until(settled, f"{array} is in sync", limit_s)
 
     def until_synced_to(self, sectors: int, array: str = "data", limit_s: float = LIMIT_S) -> int:
-        """Until a pass has come so far; its position, or the array's size if it has ended."""
+        """Wait until the sync reaches `sectors`. Return its position, or the size if it ended."""
         found = [0]
 
         def far_enough() -> bool:
@@ -298,20 +296,20 @@ class VmCluster:
         return found[0]
 
     def members(self, array: str = "data", via: str = "") -> dict[str, str]:
-        """State by disk, for those that this node has a path to."""
+        """Return the members' states by disk name, omitting members that `via` has no path to."""
         found = self.detail(array, via).members
         return {Path(m.path).name: str(m.state) for m in found if m.path}
 
-    # --- what the kernels say ------------------------------------------------------------------
+    # --- mdstat and logs -----------------------------------------------------------------------
 
     def mdstat(self, name: str, array: str = "data") -> str:
-        """The lines of the array in /proc/mdstat of this guest."""
+        """Return the array's lines in this guest's `/proc/mdstat`, or "" if there are none."""
         text = self.lab[name].read_text("/proc/mdstat")
         match = re.search(rf"^md_{array} : .*?(?=^\S|\Z)", text, re.MULTILINE | re.DOTALL)
         return match[0] if match else ""
 
     def events(self, name: str, event: str) -> list[dict[str, Any]]:
-        """The lines of this kind that the daemon has logged since its guest was booted."""
+        """Return the log records of this event that daemons have written since the guest booted."""
         lines = [
             json.loads(line) for line in self.daemons[name].output().splitlines() if line[:1] == "{"
         ]

@@ -44,7 +44,7 @@ def lab_with(size_mib, count=2):
 
 
 class Hosts(VmCluster):
-    """systemd runs the daemons."""
+    """A cluster whose daemons are run by systemd."""
 
     def __init__(self, lab, watchdog_ms=0):
         super().__init__(
@@ -89,7 +89,7 @@ class Hosts(VmCluster):
         assert self.writer() == guest.name
 
     def restart_daemons(self, *loads):
-        """One after the other, as in an upgrade. The loads go on, and nobody is fenced."""
+        """Restart the daemons in turn, as in an upgrade. Loads must continue, without fencing."""
         for guest in self.lab.guests:
             shell(guest, "systemctl restart mdclusterd")
             self.until_all_vote()
@@ -98,7 +98,7 @@ class Hosts(VmCluster):
         assert not self.fenced()
 
     def lose_member(self, array, *loads, disk="d2"):
-        """The disk breaks under these loads, which must go on. It stays faulty."""
+        """Break the disk until its member is faulty, then heal the disk. Loads must continue."""
         for load in loads:
             load.progress()
         self.lab.each(lambda guest: guest.disks[disk].fail())
@@ -108,7 +108,7 @@ class Hosts(VmCluster):
         self.lab.each(lambda guest: guest.disks[disk].heal())
 
     def cut_writer(self, *loads):
-        """Returns the survivor."""
+        """Cut the writer's power, and return the surviving guest."""
         writer = self.lab[self.writer()]
         self.each("sync -f /")
         for load in loads:
@@ -117,7 +117,7 @@ class Hosts(VmCluster):
         return self.other(writer)
 
     def switch_on(self):
-        """Unless another stack's fencing has already done so."""
+        """Power on the guests that are off. Another stack's fencing may have rebooted some."""
         self.lab.start()
         self.until_all_vote()
 
@@ -127,7 +127,7 @@ class Hosts(VmCluster):
         assert list(self.members(array).values()) == ["in_sync", "in_sync"]
 
     def shut_down(self):
-        """All hosts at once. Nobody may be fenced, and the mirrors must be equal."""
+        """Shut all hosts down at once. No host may be fenced, and the mirrors must be equal."""
         self.lab.fence.mend()
         self.each("systemd-run sh -c 'sleep 1; systemctl poweroff'")
         self.lab.each(lambda guest: guest.wait_dead(LIMIT_S))
@@ -135,7 +135,7 @@ class Hosts(VmCluster):
         self.assert_mirrors_equal()
 
     def assert_mirrors_equal(self):
-        """d1 and d2 are an array, d3 and d4 the next, and so on."""
+        """Compare the disks in pairs: d1 with d2, d3 with d4, and so on."""
         images = [self.image(name) for name in self.lab.guests[0].disks if name != "quorum"]
         for pair in zip(images[::2], images[1::2], strict=True):
             assert_identical(pair)
@@ -145,7 +145,7 @@ class Hosts(VmCluster):
 
 
 class Files:
-    """A guest writes numbered files into a directory, and reports each one after its fsync."""
+    """A load that writes numbered files on a guest, and reports each file after its fsync."""
 
     _serial = itertools.count()
 

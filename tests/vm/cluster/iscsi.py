@@ -42,7 +42,7 @@ done
 
 
 class IscsiCluster(VmCluster):
-    """All guests but the last, which is the target. The disk `quorum` is their witness."""
+    """A cluster of all guests but the last, which is the target. The disk `quorum` is a witness."""
 
     def __init__(self, lab: Lab) -> None:
         self.target = lab.guests[-1]
@@ -58,12 +58,12 @@ class IscsiCluster(VmCluster):
         guest.run(["sh", "-ec", LOG_IN, self.target.address, *self.target.disks], timeout_s=LIMIT_S)
 
     def reconnect(self, guest: Guest) -> None:
-        """iscsid restores a session that the target has dropped, and resends its commands."""
+        """Start iscsid, which restores dropped sessions and resends their commands."""
         guest.write_text("/etc/iscsi/initiatorname.iscsi", f"InitiatorName={IQN}:{guest.name}\n")
         guest.spawn("iscsid", "mkdir -p /run/lock/iscsi; exec iscsid --foreground")
 
     def registered(self, disk: str) -> list[str]:
-        """The nodes that have a key, as the target sees it."""
+        """Return the nodes that have a key registered on this disk, according to the target."""
         keys = self._state(disk, "res_pr_registered_i_pts")
         return [guest.name for guest in self.lab.guests if f"{IQN}:{guest.name}" in keys]
 

@@ -1,4 +1,4 @@
-"""The clients of all guests, seen from the host: started, watched, stopped, and held to account.
+"""Host-side control of `clients.py` in all guests: start, watch, stop and verify.
 
 >>> with Load(lab.guests, spread(...), "/persist/known") as load:
 ...     load.progress("node1", "node2")
@@ -28,29 +28,29 @@ END_S = 30.0
 
 
 class LoadError(AssertionError):
-    """A client read what it must not read, met an error, or does not go on."""
+    """A client has read wrong data, had an I/O error, or stopped making progress."""
 
 
 @dataclass(slots=True)
 class Load:
-    """Clients on these guests, from enter to exit; a guest that comes back gets new ones.
+    """A context manager that runs clients on the guests. Call `start` for a rebooted guest.
 
-    blocks: all that are ever written; block i belongs to guest i modulo their number. What is
-    known of them grows over several loads.
+    `blocks` lists every block that may be written, and entry i belongs to guest i % len(guests).
+    Their acknowledged versions carry over from one load to the next.
     """
 
     guests: list[Guest]
     blocks: list[Block]
     known: str
-    """The file on each guest's own disk with what is known to be acknowledged of this content."""
+    """Path of the file, on each guest's own disk, that stores the acknowledged versions."""
     device: str = "/dev/md/data"
     pause_ms: int = 10
     names: tuple[str, ...] = ()
-    """The guests that are to have clients; default: all."""
+    """The guests that run clients. Empty means all guests."""
     write_only: bool = False
     fua: bool = False
     tally: dict[str, dict[str, Any]] = field(default_factory=dict)
-    """By guest: what its clients told last."""
+    """The latest status report of each guest's clients."""
     _running: dict[str, GuestProcess] = field(default_factory=dict)
     _excused: set[str] = field(default_factory=set)
     life: int = field(default_factory=lambda: int(time.time()) - 1_700_000_000)
@@ -72,7 +72,7 @@ class Load:
                 all_of_them.callback(self.stop, name, quiet=kind is not None)
 
     def start(self, guest: Guest, *, read_only: bool = False) -> None:
-        """New clients, which know what was saved there; their versions are higher than before."""
+        """Start clients that load the guest's saved versions and write higher versions."""
         self.life += 1
         orders = {
             "device": self.device,
@@ -94,20 +94,20 @@ class Load:
         self._excused.discard(guest.name)
 
     def gone(self, name: str) -> None:
-        """This guest was cut off its power: its clients are no more."""
+        """Forget the clients of a guest that has lost power or can no longer be reached."""
         self._running.pop(name, None)
 
     def excuse(self, name: str) -> None:
-        """Errors on this guest are as they should be: it may not use the array any more."""
+        """Tolerate I/O errors on this guest, which is expected to lose access to the array."""
         self._excused.add(name)
 
     def stop(self, name: str, *, quiet: bool = False) -> dict[str, Any]:
-        """Orderly; LoadError for what the clients complain of, unless quiet."""
+        """Stop a guest's clients cleanly. Raise LoadError if they saw failures, unless `quiet`."""
         process = self._running.pop(name)
         try:
             process.signal(signal.SIGTERM)
             if process.poll(END_S) is None:
-                process.signal(signal.SIGABRT)  # it tells where each thread stands
+                process.signal(signal.SIGABRT)  # faulthandler prints each thread's stack.
                 process.wait(END_S)
                 raise LateError(f"{name}: clients do not end\n{process.tail()}")
             self.tally[name] = json.loads(process.output().splitlines()[-1])
@@ -120,7 +120,7 @@ class Load:
         return self.tally[name]
 
     def status(self, name: str) -> dict[str, Any]:
-        """What its clients told last; nothing yet, or not any more: {}."""
+        """Return and check the latest report of a guest's clients, or {} if none can be read."""
         process = self._running[name]
         try:
             self.tally[name] = json.loads(process.guest.read_text(STATUS))
@@ -138,7 +138,7 @@ class Load:
             raise LoadError(f"{name}: {complaints}; all: {tally}")
 
     def progress(self, *names: str, writes: int = 5, limit_s: float = PROGRESS_S) -> None:
-        """Until each of these (default: all that run) has acknowledged as many more writes."""
+        """Wait until each named guest (default: all with clients) completes `writes` new writes."""
         chosen = names or tuple(self._running)
         start = {name: self.status(name).get("writes", 0) for name in chosen}
         end_s = time.monotonic() + limit_s
@@ -153,7 +153,7 @@ class Load:
         return name in self._running
 
     def collect(self) -> None:
-        """Learn what was acknowledged from every guest that runs, also of guests that do not."""
+        """Merge the live guests' acknowledged versions, which also cover dead guests' writes."""
         for guest in self.guests:
             if not guest.alive or (self.names and guest.name not in self.names):
                 continue
@@ -162,10 +162,9 @@ class Load:
                 block.acknowledged = block.issued = max(block.acknowledged, version)
 
     def verify(self, images: Iterable[Path]) -> int:
-        """The members hold the same, and all that was acknowledged; how many blocks were written.
-
-        A write in doubt may be there, too: nobody else could have made its content.
-        """
+        """Assert that the images are equal and contain every acknowledged write. Return the number
+        of written blocks. A newer, unacknowledged version of a block is allowed, because only the
+        block's owner can have produced that content."""
         assert not self._running, "clients still run"
         images = list(images)
         self.collect()

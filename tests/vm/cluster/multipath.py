@@ -31,7 +31,7 @@ for node in node1 node2; do
 done
 echo 1 >$group/enable
 """
-# docs/recipes/MULTIPATH.md recommends these two files.
+# `docs/recipes/MULTIPATH.md` recommends these two files.
 ISCSID_CONF = """\
 node.conn[0].timeo.noop_out_interval = 2
 node.conn[0].timeo.noop_out_timeout = 2
@@ -54,7 +54,7 @@ ALIAS = "multipath {{\n wwid 36001405{0:0<25}\n alias {0}\n}}\n"
 
 
 class MultipathCluster(VmCluster):
-    """All guests but the last, which is both boxes. Each box has one disk."""
+    """A cluster of all guests but the last, which simulates both boxes with one disk each."""
 
     def __init__(self, lab: Lab, settings="") -> None:
         self.target = lab.guests[-1]
@@ -83,19 +83,19 @@ class MultipathCluster(VmCluster):
         guest.run("iscsiadm -m node --login", timeout_s=LIMIT_S)
 
     def members(self, array: str = "data", via: str = "") -> dict[str, str]:
-        """By alias, also where the daemon uses the map's link in /dev/disk/by-id."""
+        """Return the states by multipath alias, even if the daemon uses `/dev/disk/by-id` links."""
         found = super().members(array, via).items()
         return {name.removeprefix("dm-uuid-mpath-36001405").rstrip("0"): s for name, s in found}
 
     def unplug(self, *portals: str) -> None:
-        """Packets vanish; no connection is reset."""
+        """Make the portals drop packets silently, without resetting any connection."""
         self.target.run("; ".join(f"ip addr del {one}/32 dev lo" for one in portals))
 
     def plug(self, *portals: str) -> None:
         self.target.run("; ".join(f"ip addr add {one}/32 dev lo" for one in portals))
 
     def until_paths(self, **wanted: int) -> float:
-        """Until every node has this many active paths to each disk."""
+        """Wait until every node has the wanted number of active paths to each disk."""
 
         def active(guest: Guest) -> dict[str, int]:
             lines = guest.run("sleep 0.5; dmsetup status --target multipath").out.splitlines()
@@ -112,5 +112,5 @@ class MultipathCluster(VmCluster):
 
 
 def _active_paths(status: list[str]) -> int:
-    """A path is MAJOR:MINOR followed by A (active) or F (failed)."""
+    """Count active paths. In `dmsetup status`, each is MAJOR:MINOR followed by A (F if failed)."""
     return sum(":" in one and state == "A" for one, state in pairwise(status))

@@ -8,13 +8,13 @@ DEVICE = "/dev/md/data"
 MOUNT = "/mnt/data"
 THRESHOLD = "/sys/kernel/config/cluster/lab/heartbeat/dead_threshold"
 LIMIT_S = 240.0
-"""A write may wait for our fencing, and then for o2cb to declare the node dead."""
+"""A write may wait for mdcluster's fencing, and then for o2cb to declare the node dead."""
 BLOCK_SECTORS = 8
 FILES = 6
 
 
 class Ocfs2:
-    """Keeps the checksum of every file whose fsync has returned."""
+    """An OCFS2 file system, and the checksum of every file whose fsync has returned."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -38,7 +38,7 @@ class Ocfs2:
         )
 
     def make(self, guest: Guest) -> range:
-        """Returns the array sectors that the nodes write their heartbeats to."""
+        """Create the file system, and return the array sectors that hold o2cb's heartbeats."""
         slots = len(self._lab.guests)
         guest.run(f"mkfs.ocfs2 -q -b 4K -C 4K -N {slots} -J size=4M {DEVICE}", timeout_s=LIMIT_S)
         block = guest.run(f"debugfs.ocfs2 -n -R 'bmap //heartbeat 0' {DEVICE}").out
@@ -49,7 +49,7 @@ class Ocfs2:
         guest.run(f"mount -t ocfs2 -o noatime {DEVICE} {MOUNT}", timeout_s=LIMIT_S)
 
     def write(self, guest: Guest, batch: str) -> None:
-        """All nodes write into one directory, so that they need each other's locks."""
+        """Write files into a directory that all nodes share, so that they contend for locks."""
         script = (
             f"mkdir /tmp/{batch}; cd /tmp/{batch}; "
             f"head -c {FILES * 200}K /dev/urandom | split -b 200K - {guest.name}-{batch}-; "

@@ -1,4 +1,4 @@
-"""One array under clients on every guest, and what must be true of it at the end."""
+"""Harness for proofs: end-to-end tests of one array under verified I/O from every guest."""
 
 import random
 import time
@@ -14,16 +14,14 @@ from tests.vm.lab import Lab, LabError
 
 ARRAY = "data"
 LEVELS = (1, 10)
-"""Of two disks, which look the same."""
+"""With two disks, both RAID levels lay out their data identically."""
 BLOCKS = 600
 WELL_S = 90.0
 
 
 class Proof:
-    """A cluster with the array `data` over d1 and d2; the other disks are free.
-
-    It is used by one test after the other: `ready` mends what a test has left, or begins anew.
-    """
+    """A cluster with the array `data` on d1 and d2. The other disks are unused.
+    Tests share it: `ready` repairs the last test's damage, or resets the lab."""
 
     def __init__(self, lab: Lab, cluster: VmCluster, rng: random.Random) -> None:
         self.lab = lab
@@ -34,17 +32,17 @@ class Proof:
         self._contents = 0
         self._untouched = False
 
-    # --- to begin with -----------------------------------------------------------------------
+    # --- set-up ------------------------------------------------------------------------------
 
     def ready(self) -> None:
-        """Every daemon runs the array, on two members; a new one has just begun its resync."""
+        """Make all nodes run the array on two members. A new array is still resyncing."""
         try:
             self._mend()
         except (AssertionError, LabError, ControlError, OSError):
             self._anew()
 
     def _mend(self) -> None:
-        """AssertionError if it cannot be mended without losing anything."""
+        """Wait for the existing cluster to become healthy. Raise AssertionError if it does not."""
         cluster = self.cluster
         assert cluster.daemons, "not started yet"
         down = [n for n in self.names if n not in cluster.daemons or cluster.ended(n)]
@@ -63,10 +61,10 @@ class Proof:
         self._make()
 
     def fresh(self, *, paused: bool = False, level: int = 0, options: str = "") -> None:
-        """Another array over d1 and d2, which differ in every block; its resync begins.
+        """Recreate the array on d1 and d2, filled with different noise, and start its resync.
 
-        paused: it waits for `in_mid_resync`, however long the guests take until then.
-        level: or one of LEVELS, at random. options: more words for `--create`.
+        With `paused`, the resync waits for `in_mid_resync`, so a slow test cannot miss it.
+        `level` 0 picks one of `LEVELS` at random. `options` is appended to `--create`.
         """
         cluster = self.cluster
         any_will_do = not (paused or level or options)
@@ -78,7 +76,7 @@ class Proof:
         self._make(paused=paused, level=level, options=options)
 
     def in_sync(self) -> None:
-        """Its first resync, if it was new, is done."""
+        """Wait until the array is in sync, for example after its initial resync."""
         self._untouched = False
         self.cluster.until_in_sync()
 
@@ -93,15 +91,15 @@ class Proof:
         self.blocks = spread(BLOCKS, size // 8, len(self.names), seed=self._contents)
 
     def noise(self, disk: str) -> None:
-        """It differs from any other disk in every block."""
+        """Fill the disk so that it differs from every other disk in every block."""
         fill_with_noise(self.cluster.image(disk), self._contents)
 
-    # --- meanwhile ---------------------------------------------------------------------------
+    # --- load and faults ---------------------------------------------------------------------
 
     def load(
         self, pause_ms: int = 10, names: tuple[str, ...] = (), *, write_only: bool = False
     ) -> Load:
-        """Clients on all guests, or on these."""
+        """Return a load for the guests in `names`, by default all guests."""
         self._untouched = False
         known = f"/persist/known{self._contents}"
         device = f"/dev/md/{ARRAY}"
@@ -110,17 +108,17 @@ class Proof:
         )
 
     def fail_data(self, name: str, disk: str) -> None:
-        """On this guest the disk takes no more data, but pages of the bitmap, which md does not
-        wait for as it should (docs/reference/KERNEL.md, limit 1)."""
+        """Fail this guest's writes to the disk's data area. Bitmap writes still work, because md
+        acknowledges writes early when they fail (`docs/reference/KERNEL.md`, limit 1)."""
         self.lab[name].disks[disk].fail_writes(self.data_start(name))
 
     def data_start(self, name: str) -> int:
-        """The first sector that has data, on any member of this guest."""
+        """Return the lowest data offset of the array's members on this guest, in sectors."""
         offsets = self.lab[name].run(f"cat /sys/block/md_{ARRAY}/md/dev-*/offset").out.split()
         return min(map(int, offsets))
 
     def in_mid_resync(self) -> int:
-        """Resumed, until the pass has come to a random place, which is returned, in sectors."""
+        """Resume the sync, and wait until it passes a random sector. Return its position."""
         self.cluster.still(Verb.RESUME)
         size = self.cluster.detail().size_sectors
         position = self.cluster.until_synced_to(self.rng.randrange(size // 10, size // 2))
@@ -128,11 +126,11 @@ class Proof:
         return position
 
     def a_while(self, low_s: float = 0.5, high_s: float = 3.0) -> None:
-        """A random moment."""
+        """Sleep for a random time."""
         time.sleep(self.rng.uniform(low_s, high_s))
 
     def back(self, *names: str, load: Load) -> None:
-        """These guests boot again, and run the array with new clients."""
+        """Boot these guests, wait until they run the array, and restart their clients."""
         self.cluster.come_back(*names)
         running = [n for n in self.names if n in self.cluster.daemons]
         self.cluster.until_running(ARRAY, *running)
@@ -143,14 +141,14 @@ class Proof:
         return [one for one in self.names if one != name]
 
     def members(self) -> list[str]:
-        """The disks that are in sync."""
+        """Return the names of the disks that are in sync."""
         found = self.cluster.members(ARRAY)
         return sorted(disk for disk, state in found.items() if state == "in_sync")
 
-    # --- in the end ----------------------------------------------------------------------------
+    # --- verification --------------------------------------------------------------------------
 
     def verify(self, load: Load) -> int:
-        """The members are the same, and hold all that was acknowledged on any guest."""
+        """Assert that both members are identical and contain every acknowledged write."""
         images: list[Path] = [self.cluster.image(disk) for disk in self.members()]
         assert len(images) == 2, self.cluster.members()
         return load.verify(images)

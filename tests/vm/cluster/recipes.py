@@ -1,4 +1,4 @@
-"""Runs the recipes of the manual in two guests, as they are printed."""
+"""Runner for the manual's code blocks in two guests."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -16,12 +16,12 @@ IN_THE_LAB = {
     "fence_apc ip=pdu username=admin password=secret": "fence_lab",
     "qemu+ssh": "qemu+tcp",
 }
-"""All that differs from the manual."""
+"""The only substitutions that the lab makes in the manual's code blocks."""
 _DIFFERS = "|".join(map(re.escape, IN_THE_LAB))
 
 
 def blocks(page, heading):
-    """(language, text for the lab) of each code block from this heading to the next."""
+    """Return (language, text after substitutions) for each code block under this heading."""
     (path,) = CHECKOUT.glob(page if page == "README.md" else f"docs/*/{page}")
     text = path.read_text()
     found, inside = [], False
@@ -35,7 +35,7 @@ def blocks(page, heading):
 
 
 def follow(lab, page, heading):
-    """Returns what the commands have printed."""
+    """Run the commands and write the files under this heading. Return the commands' output."""
     printed = []
     for language, text in blocks(page, heading):
         if language == "text":

@@ -1,4 +1,4 @@
-"""A proof of fencing by reservations, for any storage: two nodes, a quorum disk, d1 and d2."""
+"""Test steps for fencing by reservations on any storage: two nodes, a quorum disk, d1 and d2."""
 
 import random
 
@@ -35,7 +35,7 @@ class ReservedProof(Proof):
         self.on_lun("node1", "d1", "lun.check_support()")
 
     def on_lun(self, name, disk, call, **options):
-        """What this expression of `lun` prints on that node."""
+        """Print the Python expression `call` on the node, with `lun` bound to the disk's `Lun`."""
         script = (
             f"from mdcluster.fence.pr import Lun; lun = Lun('/dev/mapper/{disk}'); print({call})"
         )
@@ -50,13 +50,13 @@ class ReservedProof(Proof):
         self.cluster.until(reserved, "both nodes are registered, and the members reserved")
 
     def forget_keys(self):
-        """As a target does that restarts."""
+        """Clear all keys on d1, as a target restart would, and wait until the nodes register."""
         key = key_of(self.cluster.status("node1").node_uuid)
         assert self.on_lun("node1", "d1", f"lun.paths()[0].clear({key})").out == "True\n"
         self.until_reserved()
 
     def freeze_the_writer(self, load):
-        """It has made the reservation. Its clients go on writing when it is thawed."""
+        """Freeze the writer, which made the reservation. Its clients resume writing when thawed."""
         cluster, lab = self.cluster, self.lab
         victim = cluster.writer()
         (survivor,) = self.others(victim)
@@ -74,7 +74,7 @@ class ReservedProof(Proof):
         cluster.until_in_sync()
         before = [data_area(cluster.image(disk)) for disk in MEMBERS]
         guest.thaw()
-        # If the target has dropped its sessions, it hears from the writer before any conflict.
+        # If the target dropped the victim's sessions, the writer's commit precedes any conflict.
         (survivor,) = self.others(victim)
         signs = '"event": "preempted"', f"runs on: node1, node2 -> {survivor}"
         cluster.until(lambda: any(sign in daemon.output() for sign in signs), "it notices")

@@ -1,4 +1,4 @@
-"""The ways to lose one of two sites, each from the fault until the mirror is whole again."""
+"""Scenarios that lose one of two sites, each from the fault until the mirror has recovered."""
 
 import time
 from typing import NamedTuple
@@ -17,13 +17,13 @@ LAB = {
     "attach": ATTACH,
 }
 LATENCY_S = 0.005
-"""Each way."""
+"""One-way latency of the link between the sites."""
 HEALTHY = {"d1": "in_sync", "d2": "in_sync"}
 
 
 class Outcome(NamedTuple):
-    """stall_s: the survivor's longest write. copied: the part of the array that the returning box
-    has had written, applications included."""
+    """`stall_s` is the survivor's longest write. `copied` is the amount written to the returning
+    box as a fraction of the member's size, including the applications' writes."""
 
     stall_s: float
     copied: float
@@ -31,8 +31,8 @@ class Outcome(NamedTuple):
 
 class SitesProof(Proof):
     def _make(self, *, level=1, **_):
-        """Applications use a quarter of the array. With small bitmap chunks, many writes are the
-        first to their chunk."""
+        """Create the array, of which the clients use a quarter. With small bitmap chunks, many
+        writes are the first to their chunk."""
         self._contents += 1
         options = "--assume-clean --bitmap-chunk=64K"
         self.cluster.create("data", *HEALTHY, level=level, options=options)
@@ -42,7 +42,7 @@ class SitesProof(Proof):
         return Load(self.lab.guests, self.blocks, "/persist/known", pause_ms=150, fua=True)
 
     def make_writer(self, name):
-        """Begins a round: the link between the sites has its latency again."""
+        """Begin a round: restore the link's latency, and transfer the writer role to `name`."""
         cluster = self.cluster
         self.lab.network.delay(*self.names, LATENCY_S, both_ways=True)
         if (writer := cluster.writer()) != name:
@@ -51,7 +51,7 @@ class SitesProof(Proof):
         cluster.until_all_vote()
 
     def until_whole(self):
-        """Without an administrator."""
+        """Wait until the array has recovered on both nodes, without any administrator command."""
         cluster = self.cluster
         cluster.until_running("data", *self.names)
         cluster.until(lambda: cluster.members() == HEALTHY, "the member has returned")
@@ -59,7 +59,7 @@ class SitesProof(Proof):
         cluster.until_in_sync()
 
     def lose_site(self, winner, *, power):
-        """By a power cut, or by a cut of all links between the sites."""
+        """Cut the other site's power or, if `power` is false, all links between the sites."""
         cluster, lab, (loser,) = self.cluster, self.lab, self.others(winner)
         with self.load() as load:
             load.progress()
@@ -85,7 +85,7 @@ class SitesProof(Proof):
         return Outcome(stall_s, cluster.written_sectors(loser) / cluster.detail().size_sectors)
 
     def _reconnect_fenced(self, load, loser, daemon):
-        """The link returns first. The host acknowledges nothing more, and must be rebooted."""
+        """Restore the link, check that the fenced host completes no writes, and power it off."""
         writes = load.status(loser)["writes"]
         self.lab.network.heal()
         self.cluster.until(lambda: '"event": "preempted"' in daemon.output(), "it notices")
@@ -113,7 +113,7 @@ class SitesProof(Proof):
         return Outcome(stall_s, copied / cluster.detail().size_sectors)
 
     def lose_site_and_daemon(self, winner):
-        """The survivor's daemon is killed in the takeover, and again as the member returns."""
+        """Kill the survivor's daemon during the takeover, and again while the member returns."""
         cluster, (loser,) = self.cluster, self.others(winner)
 
         def restart_when(member_is):
@@ -141,7 +141,7 @@ class SitesProof(Proof):
         assert self.verify(load)
 
     def avoided_by(self, name):
-        """The disks from which md on this node does not read."""
+        """Return the disks that md marks write-mostly on this node, and so does not read."""
         script = """
         for dev in /sys/block/md_data/md/dev-*; do
             grep -q write_mostly $dev/state && ls $dev/block/slaves
@@ -152,7 +152,7 @@ class SitesProof(Proof):
         return [disk for disk, kernel_name in names.items() if kernel_name in avoided]
 
     def stall_the_witness(self, survivor, seconds):
-        """While the other site is off, so that the witness's vote is needed."""
+        """Stall the quorum disk while the other site is off, when the witness's vote is needed."""
         cluster, guest, (loser,) = self.cluster, self.lab[survivor], self.others(survivor)
         with self.load() as load:
             load.progress()

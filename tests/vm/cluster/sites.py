@@ -1,5 +1,5 @@
-"""Two sites. Each is one guest that holds a host and an iSCSI box, so that the network between
-the guests is the link between the sites. The quorum disk is reachable from both."""
+"""A cluster on two sites. Each site is one guest with a host and an iSCSI box, so the network
+between the guests is the link between the sites. Both sites reach the quorum disk."""
 
 from itertools import permutations
 
@@ -11,7 +11,7 @@ DISK_AT = {"node1": "d1", "node2": "d2"}
 SITE_OF = {"node1": "east", "node2": "west"}
 SITES = '[sites]\neast = ["/dev/mapper/d1"]\nwest = ["/dev/mapper/d2"]\n'
 ATTACH = {name: (f"{disk}:box", "quorum") for name, disk in DISK_AT.items()}
-"""A box's own disk is /dev/mapper/box. Hosts reach the members only by iSCSI."""
+"""A box's backing disk is `/dev/mapper/box`. Hosts reach the members only by iSCSI."""
 EXPORT = f"""
 modprobe -a configfs target_core_mod target_core_iblock iscsi_target_mod iscsi_tcp sd_mod raid1
 mount -t configfs none /sys/kernel/config
@@ -39,7 +39,7 @@ session=$(dirname $(grep -l :$0 /sys/class/iscsi_session/*/targetname))
 until name=$(ls $session/device/target*/*/block) && test -b /dev/$name; do sleep 0.3; done
 ln -s /dev/$name /dev/mapper/$0
 """
-# Requests to a silent box fail after 4 to 6 s, as docs/recipes/MULTIPATH.md recommends.
+# Requests to a silent box fail after 4 to 6 s, as `docs/recipes/MULTIPATH.md` recommends.
 ISCSID_CONF = """\
 node.conn[0].timeo.noop_out_interval = 2
 node.conn[0].timeo.noop_out_timeout = 2
@@ -47,7 +47,7 @@ node.conn[0].timeo.login_timeout = 5
 node.session.timeo.replacement_timeout = 2
 node.session.reopen_max = 0
 """
-# One script, so that the outage is not lengthened by round trips to the guest.
+# A single script keeps round trips to the guest from lengthening the outage.
 OUTAGE = """
 table=$(dmsetup table box)
 dmsetup load box --table "0 $1 error"
@@ -60,7 +60,7 @@ dmsetup resume --noflush --nolockfs box
 
 
 class Sites(VmCluster):
-    """fencing: "agent", "watchdog" or "reservations". named: nodes and members have sites."""
+    """`fencing` is "agent", "watchdog" or "reservations". `named` puts sites in the settings."""
 
     def __init__(self, lab, fencing="agent", *, named=False):
         settings = '[quorum]\ndisk = "/dev/mapper/quorum"\n' + SITES * named
@@ -77,7 +77,7 @@ class Sites(VmCluster):
         return reservations if self.fencing == "reservations" else super()._fencing()
 
     def storage_link(self, *, up):
-        """The hosts still talk, and each reaches its own box."""
+        """Cut or restore each host's route to the remote box. Other traffic is unaffected."""
         for name, other in permutations(DISK_AT):
             self.lab[name].run(f"ip route {'del' if up else 'add'} blackhole {self._box(other)}")
 
@@ -86,7 +86,7 @@ class Sites(VmCluster):
         return f"{network}.{int(host) + 100}"
 
     def written_sectors(self, site):
-        """By that site's box, since it was switched on."""
+        """Return the number of sectors written to this site's box since it was powered on."""
         number = "$(stat -L -c %Hr:%Lr /dev/mapper/box)"
         return int(self.lab[site].run(f"cat /sys/dev/block/{number}/stat").out.split()[6])
 
@@ -122,11 +122,11 @@ class Sites(VmCluster):
             guest.run(["sh", "-ec", LOG_IN, disk, self._box(name)], timeout_s=LIMIT_S)
 
     def reaches(self, host, site):
-        """False once the host has given up its session with that site's box, and fails I/O."""
+        """Whether the host's session with the site's box is up. If it is down, I/O fails."""
         return self._scsi_attribute(host, site, "state") == "running"
 
     def errors(self, host, site):
-        """The number of the host's commands to that site's box that have failed."""
+        """Return the number of failed SCSI commands from the host to the site's box."""
         return int(self._scsi_attribute(host, site, "ioerr_cnt"), 16)
 
     def _scsi_attribute(self, host, site, attribute):
@@ -134,6 +134,6 @@ class Sites(VmCluster):
         return self.lab[host].run(f"cat /sys/dev/block/{number}/device/{attribute}").out.strip()
 
     def outage(self, guest, seconds):
-        """The box in this guest answers every request with an error for so long."""
+        """Make this guest's box fail every request for `seconds`."""
         sectors = guest.disks[DISK_AT[guest.name]].sectors
         guest.run(["sh", "-ec", OUTAGE, str(seconds), str(sectors)], timeout_s=seconds + LIMIT_S)

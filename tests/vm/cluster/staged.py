@@ -1,7 +1,7 @@
-"""A member whose requests hang, and then fail in two stages, when the test says so.
+"""Fault injection that makes a member's requests hang, and then fail in two stages on command.
 
 md acknowledges a write early only if errors arrive in a certain order. Each stage is a suspended
-device that fails everything once it is resumed, so that order does not depend on timing.
+device that fails all requests once it is resumed, so the order does not depend on timing.
 """
 
 # dm-error would accept flushes; dm-flakey fails them too.
@@ -23,8 +23,8 @@ class StagedFault:
         self._device = f"/dev/disk/lab/{disk}"
 
     def arm(self, *ranges):
-        """Each range is (first sector, {"read" | "write" | "flush": stage}) and reaches to the
-        next one. Requests of the kinds that it does not name work."""
+        """Route requests to the stages. Each range is (first sector, {kind: stage}) and ends at the
+        next range. A kind is "read", "write" or "flush", and unlisted kinds work normally."""
         ends = [start for start, _ in ranges[1:]] + [self._disk.sectors]
         table = ""
         for (start, stages), end in zip(ranges, ends, strict=True):
@@ -38,16 +38,16 @@ class StagedFault:
         self._guest.run(["sh", "-ec", SET_UP, *words], stdin=table.encode())
 
     def fail(self, stage):
-        """The requests that wait at this stage fail, and so do later ones."""
+        """Fail the requests that wait at this stage, and all that reach it later."""
         self._guest.run(["dmsetup", "resume", stage])
 
     def in_flight(self):
-        """The numbers of reads and of writes that the member has not completed."""
+        """Return the numbers of reads and of writes that the member has not completed."""
         number = f"$(stat -L -c %Hr:%Lr {self._disk.path})"
         reads, writes = self._guest.run(f"cat /sys/dev/block/{number}/inflight").out.split()
         return int(reads), int(writes)
 
     def heal(self):
-        """A stage that stayed suspended would hang the daemon's scan for members."""
+        """Heal the disk and resume both stages. A suspended stage would hang the daemon's scan."""
         self._guest.run("dmsetup resume first second")
         self._disk.heal()

@@ -1,6 +1,6 @@
-"""Runs in a guest: rewrite a few blocks of a device, each after checking its last version.
+"""Guest program that keeps rewriting a few blocks, checking each block's last version first.
 
-Prints a dot for each write. On SIGTERM it checks all blocks and prints their versions.
+It prints a dot for each write. On SIGTERM it checks all blocks and prints their versions.
 """
 
 import mmap

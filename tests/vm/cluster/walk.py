@@ -1,7 +1,7 @@
-"""Random rows of what administrators do and what happens to them, on an array in use.
+"""A random walk of `mdcadm` commands and faults on an array under load.
 
-An administrator may be refused; nothing may be lost, nobody may read old after new, and in the end
-all is well again with what an administrator would do then.
+Commands may be refused, but no write may be lost and no read may return stale data. At the end,
+ordinary administrator commands must make the array healthy again.
 """
 
 import time
@@ -38,13 +38,13 @@ WORDS = (
     f"--resume {PATH}",
     "--transfer={node}",
 )
-"""What an administrator types, behind `mdcadm`."""
+"""Templates for the arguments of `mdcadm`."""
 REFUSED = (1, 2)
-"""Exit codes of what cannot be done, as the array is."""
+"""The exit codes with which `mdcadm` refuses a command."""
 
 
 class Walk:
-    """One administrator, and accidents, under clients; told: all that was done, in order."""
+    """One random walk. `told` logs all of its commands and faults in order."""
 
     def __init__(self, proof: Proof, load: Load) -> None:
         self.proof, self.load, self.lab = proof, load, proof.lab
@@ -59,11 +59,11 @@ class Walk:
         )
         try:
             self.rng.choice(accidents if self.rng.random() < 0.3 else (self.type,))()
-        except GuestDeadError as error:  # others had it switched off
+        except GuestDeadError as error:  # The other nodes have fenced the guest.
             self.told.append(str(error))
         self.proof.a_while(0.0, 2.0)
 
-    # --- an administrator ----------------------------------------------------------------------
+    # --- commands ------------------------------------------------------------------------------
 
     def type(self) -> None:
         names = [n for n in self.proof.names if self.lab[n].alive and n in self.cluster.daemons]
@@ -74,14 +74,14 @@ class Walk:
         self.say(self.rng.choice(names), words)
 
     def say(self, name: str, words: str) -> bool:
-        """Whether it was done; AssertionError for any end but success or a refusal."""
+        """Run `mdcadm`, and return whether it succeeded. It may only succeed or refuse."""
         done = self.lab[name].run(f"mdcadm {words}", check=False, timeout_s=COMMAND_S)
         self.told.append(f"{name}# mdcadm {words} -> {done.rc} {done.err.strip() or done.out}")
         assert done.rc == 0 or done.rc in REFUSED, self.told[-1]
         assert "Traceback" not in done.err, self.told[-1]
         return done.rc == 0
 
-    # --- accidents -----------------------------------------------------------------------------
+    # --- faults --------------------------------------------------------------------------------
 
     def power_cut(self) -> None:
         name = self._anybody("power cut")
@@ -100,7 +100,7 @@ class Walk:
         self.lab.network.heal()
 
     def break_disk(self) -> None:
-        """It takes no data from one host. Clients there may get errors: if it was the last one."""
+        """Fail one host's data writes to a disk. If it is the last copy, clients get errors."""
         name, disk = self._anybody("a disk fails"), self.rng.choice(("d1", "d2"))
         self.load.excuse(name)
         self.proof.fail_data(name, disk)
@@ -108,7 +108,7 @@ class Walk:
         self.lab[name].disks[disk].heal()
 
     def hang_disk(self) -> None:
-        """It does not answer to one host while somebody types, and then its kernel gives up."""
+        """Hang one host's writes to a disk during a command, then fail them as a timeout would."""
         name, disk = self._anybody("a disk hangs"), self.rng.choice(("d1", "d2"))
         self.load.excuse(name)
         hung = self.lab[name].disks[disk]
@@ -125,17 +125,17 @@ class Walk:
         disk.give_up()
 
     def _anybody(self, what: str) -> str:
-        """A guest that an accident may happen to: when all live."""
+        """Revive any dead guests, then pick and log a random victim for the fault `what`."""
         if self._bury():
             self.revive()
         name = self.rng.choice(self.proof.names)
         self.told.append(f"{name}: {what}")
         return name
 
-    # --- all is well again -----------------------------------------------------------------------
+    # --- recovery --------------------------------------------------------------------------------
 
     def mend(self) -> None:
-        """As an administrator would: everybody runs it, on two members in sync."""
+        """Repair the array as an administrator would, until it runs everywhere and is in sync."""
         self.revive()
         self.say(self.cluster.writer(), f"--resume {PATH}")
         self.cluster.until_in_sync()
@@ -146,7 +146,7 @@ class Walk:
         self.cluster.until_in_sync()
 
     def _bury(self) -> list[str]:
-        """The guests that were switched off, by an accident or by others."""
+        """Forget and return the guests that a power cut or fencing has powered off."""
         dead = [name for name in self.proof.names if not self.lab[name].alive]
         for name in dead:
             self.cluster.gone(name)
@@ -154,13 +154,13 @@ class Walk:
         return dead
 
     def revive(self) -> None:
-        """Everybody runs it, with clients. While one boots another one may be too slow to live."""
+        """Run the array and clients everywhere. Retry, as a boot can starve another guest."""
         for _ in range(TRIES):
             dead = self._bury()
             left = [name for name in self.proof.names if name not in dead]
             try:
                 if dead:
-                    if len(left) > len(dead):  # else the new life would be switched off
+                    if len(left) > len(dead):  # Wait for the fence, or it would hit the new boot.
                         self.cluster.until_running(ARRAY, *left, limit_s=RUNS_S)
                     self.cluster.come_back(*dead)
                 self.cluster.until_running(ARRAY, *self.proof.names, limit_s=RUNS_S)
@@ -177,7 +177,7 @@ class Walk:
                 self.load.start(self.lab[name])
 
     def _idle(self) -> list[str]:
-        """Who lives, and does not run it."""
+        """Return the live guests that do not run the array."""
         try:
             running = self.cluster.detail(ARRAY).running
         except (AssertionError, ControlError, LabError):
