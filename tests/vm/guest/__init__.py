@@ -1,1 +1,1 @@
-"""Tests that run inside a guest, on its kernel; tests/vm/test_kernel_port.py starts them there."""
+"""Tests that run inside a guest. `tests/vm/test_kernel_port.py` starts most of them."""

@@ -1,4 +1,4 @@
-"""These tests break disks and arrays of the kernel that they run on: in a guest, nowhere else."""
+"""Fixtures for in-guest tests. The tests break disks and arrays, so they run only in a guest."""
 
 import os
 
@@ -12,5 +12,5 @@ if "LAB_GUEST" not in os.environ:
 
 @pytest.fixture(autouse=True)
 def only_notifications(monkeypatch):
-    """The slow round over all arrays would hide a change that wakes nobody."""
+    """Disable the periodic poll of all arrays, which would hide a missing notification."""
     monkeypatch.setattr(sentinel, "ARRAYS_PER_ROUND", 0)

@@ -1,7 +1,6 @@
-"""The bench for the kernel driver: small disks in memory behind device-mapper, which can break.
+"""Test bench for the kernel driver: small in-memory disks with fault injection.
 
-Each member is a loop device over a file in a tmpfs, behind a dm device whose table decides what
-fails.
+Each member is a dm device on a loop device in a tmpfs. The dm table decides which requests fail.
 """
 
 import asyncio
@@ -37,18 +36,18 @@ BAD = "/dev/mapper/bad"
 SLOT_BYTES = 4096
 DISK_SECTORS = DATA_OFFSET_SECTORS + SIZE_SECTORS
 PORT_POLICY = None if os.environ.get("ERROR_GATE") == "off" else GatePolicy(0, queue=False)
-"""As the port's suite expects: a failure is reported at once, and the last copy gives errors."""
+"""The shared driver tests expect failures at once, and I/O errors from a failing last copy."""
 
 
 def sh(*words: str, given: str | None = None) -> str:
-    """What the command prints; CalledProcessError with its errors otherwise."""
+    """Run a command with `given` as its stdin, assert that it succeeds, and return its stdout."""
     done = subprocess.run(words, input=given, capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"{' '.join(words)}: {done.stderr}"
     return done.stdout.strip()
 
 
 class Disks:
-    """Nine of them, empty, until `close`."""
+    """A set of `count` initially empty disks, which exist until `close`."""
 
     def __init__(self, folder: Path, count: int = DISKS, sectors: int = DISK_SECTORS) -> None:
         self._folder, self._sectors = folder, sectors
@@ -56,7 +55,7 @@ class Disks:
         self._broken: set[int] = set()
         self._loops: dict[int, str] = {}
         self.others: dict[int, str] = {}
-        """Paths of disks that stand in the place of ours, until `clear`."""
+        """Paths of substitute disks by disk number. `clear` removes the substitutions."""
         sh("modprobe", "-a", "loop", "dm-delay")
         sh("dmsetup", "create", "bad", given=f"0 {sectors} error")
         for number in range(count):
@@ -77,9 +76,10 @@ class Disks:
         return self._folder / f"disk{number}"
 
     def _table(self, number: int, kind: str) -> str:
-        """kind: linear, dead, bad_writes, bad_data, bad_reads (of the data area alone), bad_slot.
+        """Return the dm table for `kind`: linear, dead, bad_writes, bad_data, bad_reads, bad_slot.
 
-        dm-delay, with no delay, takes reads and writes to different devices.
+        bad_writes, bad_data and bad_reads affect only the data area. dm-delay with a delay of 0
+        serves to route reads, writes and flushes to different devices.
         """
         data, loop = DATA_OFFSET_SECTORS, self._loops[number]
         rest = self._sectors - data
@@ -88,7 +88,7 @@ class Disks:
             lines = [f"0 {self._sectors} delay {BAD} 0 0"]
         elif kind == "bad_writes":
             lines.append(f"{data} {rest} delay {loop} {data} 0 {BAD} 0 0")
-        elif kind == "bad_data":  # and good flushes, of which each page of the bitmap has one
+        elif kind == "bad_data":  # Flushes still work, because each bitmap write includes a flush.
             well = f"{loop} {data} 0"
             lines.append(f"{data} {rest} delay {well} {BAD} 0 0 {well}")
         elif kind == "bad_reads":
@@ -102,7 +102,7 @@ class Disks:
         return "\n".join(lines)
 
     def set(self, number: int, kind: str) -> None:
-        """Another table, while I/O goes on."""
+        """Switch the disk to the table for `kind`, even while I/O is in flight."""
         name = self.name(number)
         self._broken.add(number)
         sh("dmsetup", "suspend", "--noflush", "--nolockfs", name)
@@ -110,23 +110,22 @@ class Disks:
         sh("dmsetup", "resume", name)
 
     def hang(self, number: int) -> None:
-        """What is written to its data area does not return until `give_up`, and fails then."""
+        """Make writes to the disk's data area hang until `give_up`, and then fail."""
         sh("dmsetup", "suspend", "--noflush", "--nolockfs", "bad")
         self.set(number, "bad_data")
 
     def give_up(self) -> None:
-        """As the kernel does with a disk that has not answered for long."""
+        """Fail the hung writes, as the kernel does when a disk times out."""
         sh("dmsetup", "resume", "bad")
 
     def heal(self) -> None:
-        """Every disk works again."""
         self.give_up()
         for number in sorted(self._broken):
             self.set(number, "linear")
         self._broken.clear()
 
     def clear(self) -> None:
-        """Every disk is empty again. (Nobody has it open, so no cache stands before it.)"""
+        """Zero all images. The disks must be closed, so that no page cache keeps old data."""
         self.others.clear()
         for number in self._loops:
             with self.image(number).open("r+b") as file:
@@ -141,7 +140,7 @@ class Disks:
 
 
 class ScsiDisk:
-    """One in memory, which can be pulled while it is in use."""
+    """An in-memory scsi_debug disk, which can be removed while it is in use."""
 
     def __init__(self, sectors: int = DISK_SECTORS) -> None:
         sh("modprobe", "sd_mod")
@@ -154,14 +153,14 @@ class ScsiDisk:
         self.path = f"/dev/{self._disk.name}"
 
     def fail_reads(self, sector):
-        """A medium error, from this sector on for 4 KiB."""
+        """Make reads of the 4 KiB at `sector` fail with a medium error."""
         parameters = Path("/sys/module/scsi_debug/parameters")
         (parameters / "medium_error_start").write_text(str(sector))
         (parameters / "medium_error_count").write_text("8")
         Path("/sys/bus/pseudo/drivers/scsi_debug/opts").write_text("2")
 
     def slow_down(self):
-        """Every read and write takes a second."""
+        """Make every read and write take a second."""
         Path("/sys/bus/pseudo/drivers/scsi_debug/ndelay").write_text("999000000")
 
     def read(self, offset_bytes, length_bytes):
@@ -172,27 +171,27 @@ class ScsiDisk:
         (self._disk / "device/delete").write_text("1")
 
     def close(self) -> None:
-        """Once nobody uses it."""
+        """Unload scsi_debug. The disk must no longer be in use."""
         sh("modprobe", "--remove", "scsi_debug")
 
 
 class KernelLab(PortLab[KernelDriver]):
-    """A kernel driver over `disks`."""
+    """The lab of the shared driver tests, with a `KernelDriver` on `disks`."""
 
     holds_wait_for_failures = True
 
     def __init__(self, disks: Disks, policy: GatePolicy | None = PORT_POLICY) -> None:
-        """policy: None for no error gates."""
+        """A `policy` of None disables error gates."""
         super().__init__()
         self.policy, self.gated = policy, policy is not None
         self.disks = disks
         self._unblocking = set()
         self.driver = self.new_driver()
         self.driver.listen(self)
-        self._users = ThreadPoolExecutor(64)  # writes that are held take a thread each
+        self._users = ThreadPoolExecutor(64)  # Each blocked write occupies a thread.
 
     def new_driver(self, hold_deadline_ms: int = 60_000) -> KernelDriver:
-        """Of another daemon, perhaps: nothing is inherited yet."""
+        """Return a driver as a new daemon would create it, before it has inherited any array."""
         return KernelDriver(
             self.check_gate,
             write_deadline_ms=60_000,
@@ -202,8 +201,8 @@ class KernelLab(PortLab[KernelDriver]):
         )
 
     def member_failed(self, array, device, why, doubt=Doubt.NONE):
-        """Behind a gate the errors of a last copy come one by one. As the core would, unblock the
-        later ones; the first is the test's."""
+        """Behind an error gate, a last copy's errors arrive one by one. The test unblocks the first
+        error, and this method unblocks the later errors as the core would."""
         running = self.driver._arrays.get(ARRAY)
         member = running and running.array.table.members.get(device)
         if self.gated and member and member.unblocks and not member.failed:
@@ -216,7 +215,7 @@ class KernelLab(PortLab[KernelDriver]):
             await self.driver.activate(ARRAY)
 
     async def write(self, offset_bytes: int, data: bytes) -> None:
-        """O_DIRECT, in a thread that may have to wait."""
+        """Write with O_DIRECT in a thread, because the write may block."""
         await self._in_thread(self._write, offset_bytes, data)
 
     async def _in_thread(self, call: Callable[..., T], *args: Any) -> T:
@@ -267,7 +266,7 @@ class KernelLab(PortLab[KernelDriver]):
         self.disks.set(_number(device), "linear")
 
     async def close(self) -> None:
-        """Whatever the test left behind: release what is held, stop, empty the disks."""
+        """Unblock any writes that the test left blocked, stop the array, and zero the disks."""
         self.disks.heal()
         await asyncio.gather(*self._unblocking)
         if ARRAY in self.driver.arrays():
@@ -281,7 +280,7 @@ class KernelLab(PortLab[KernelDriver]):
         await self.driver.stop_sync(ARRAY)
         for member in self.driver.status(ARRAY).members:
             if member.blocked or member.unacknowledged_errors:
-                with suppress(DriverError):  # the last good one
+                with suppress(DriverError):  # The driver refuses to fail the last good member.
                     await self.driver.fail(ARRAY, member.device)
                 await self.driver.unblock(ARRAY, member.device)
         await self.driver.hold(ARRAY, 0, 0)

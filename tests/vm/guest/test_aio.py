@@ -1,4 +1,4 @@
-"""Batched writes of the embedded driver on a disk that is slow, or fails."""
+"""The embedded driver's batched writes on a disk that hangs or fails."""
 
 import asyncio
 import errno
@@ -48,7 +48,7 @@ def test_a_killed_daemon_counts_as_gone_only_when_its_writes_have_ended(disks, t
     disks.hang(0)
     words = [sys.executable, "-c", WRITER, str(tmp_path), disks.path(0)]
     with subprocess.Popen(words, stdout=subprocess.PIPE) as writer:
-        assert writer.stdout.readline()  # one write is done, and the other hangs
+        assert writer.stdout.readline()  # The first write has completed, and the second hangs.
         writer.kill()
         time.sleep(2)
         early = look(tmp_path, LIFE)

@@ -1,4 +1,4 @@
-"""What the embedded driver has open on a block device is busy for everybody else on the host."""
+"""The embedded driver's exclusive locks (O_EXCL) on member block devices."""
 
 import os
 from collections.abc import Iterator
@@ -26,7 +26,7 @@ async def opened(path: str, *, alone: bool) -> MemberIo:
 
 
 def claim(path: str) -> None:
-    """As mkfs, mount and mdadm do."""
+    """Open the device exclusively, as mkfs, mount and mdadm do, and close it again."""
     os.close(os.open(path, os.O_RDONLY | os.O_EXCL))
 
 

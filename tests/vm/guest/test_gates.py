@@ -1,4 +1,4 @@
-"""The kernel driver's error gates, on the kernel that this runs on."""
+"""The kernel driver's error gates, tested on the guest's kernel."""
 
 import asyncio
 import os
@@ -30,10 +30,10 @@ DATA = b"x" * BLOCK
 OLD = b"o" * BLOCK
 RETRY_S = 2
 LOOK_S = 1.0
-"""How long something must not happen."""
+"""How long a test waits to confirm that something does not happen."""
 PATIENT_S = 8
 PATIENT = pytest.mark.parametrize("lab", [PATIENT_S], indirect=True, ids=["patient"])
-"""For outages that must end within the retry time, however slow the guest is."""
+"""A longer retry time, for outages that must end within that time even on a slow guest."""
 LEVELS = pytest.mark.parametrize("level", [1, 10])
 
 
@@ -54,7 +54,7 @@ async def lab(bench, request):
 
 @pytest.fixture
 def scsi():
-    """To be named before `lab`, which stops the array that uses it."""
+    """List this fixture before `lab`, so that the array stops before the disk is removed."""
     disk = ScsiDisk()
     yield disk
     disk.close()
@@ -128,7 +128,7 @@ async def test_a_short_outage_fails_nothing(lab, level):
 
 @PATIENT
 async def test_an_outage_of_all_members_fails_none_and_parks_its_io(lab):
-    """Nor the one that returns last."""
+    """Even the member that returns last must not be failed."""
     await started(lab, array())
     for number in (0, 1):
         lab.disks.set(number, "dead")
@@ -164,7 +164,7 @@ async def test_md_sees_nothing_of_a_failure_before_its_release(lab, level, disks
 async def test_a_commit_ends_reads_of_a_healthy_member_before_it_is_applied(lab):
     state = await started(lab, array())
     lab.driver.committed(without(state, 0))
-    lab.put(member(1).device, 0, DATA)  # by a host that has gone on without the first member
+    lab.put(member(1).device, 0, DATA)  # Another host writes after it has dropped member 0.
     reading = asyncio.create_task(lab.read(0, BLOCK))
     await asyncio.sleep(LOOK_S)
     await lab.driver.fail(ARRAY, member(0).device)
@@ -173,7 +173,7 @@ async def test_a_commit_ends_reads_of_a_healthy_member_before_it_is_applied(lab)
 
 
 async def test_a_held_read_does_not_cost_the_spare(lab):
-    """raid1 would mend the read by writing to the spare, which must then be failed as well."""
+    """raid1 would repair the failed read by writing to the spare, which would cost the spare."""
     await started(lab, array())
     failing, spare = member(1).device, member(2, MemberState.RECOVERING, role=1)
     lab.driver.avoid_reads(ARRAY, [member(0).device])
@@ -201,7 +201,7 @@ async def test_the_last_copy_is_waited_for(lab, level):
 
 
 async def test_a_member_that_became_the_last_copy_is_waited_for(lab):
-    """Each of two hosts has lost another member, and the other host's proposal has won."""
+    """Two hosts have each lost a different member, and the other host's proposal has won."""
     state = await started(lab, array())
     lab.disks.set(1, "dead")
     writing = asyncio.create_task(lab.write(0, DATA))
@@ -281,7 +281,7 @@ async def test_a_running_array_gets_its_gates_without_a_resync(lab, level, disks
     policy, lab.policy = lab.policy, None
     lab.driver = lab.new_driver()
     state = await started(lab, array(level, disks=disks))
-    lab.put(member(1).device, 1024, DATA)  # any copying would remove this difference
+    lab.put(member(1).device, 1024, DATA)  # A resync would remove this difference.
     assert not gated_members()
     async with daemon_down(lab, state):
         lab.policy = policy
@@ -324,7 +324,7 @@ async def test_an_array_that_is_left_in_an_outage_needs_no_reboot(lab, level):
     await half_done
     if not lab.driver._arrays[ARRAY].array.stays_broken:
         with pytest.raises(OSError):
-            while True:  # those that succeed before the cut reach both members
+            while True:  # Writes that succeed before I/O is cut off must reach both members.
                 await asyncio.to_thread(write, "/dev/md_data", BLOCK, DATA)
     os.close(user)
     await stopping
@@ -354,7 +354,7 @@ async def test_a_resync_waits_out_an_outage(lab, level):
 
 @pytest.mark.parametrize("chunks", ["clean", "dirty"])
 async def test_write_protection_passes_the_gate(scsi, lab, chunks):
-    """Limit 1 of docs/reference/KERNEL.md. Data writes are still blocked, by md."""
+    """This is limit 1 of `docs/reference/KERNEL.md`. md still blocks failed data writes."""
     lab.disks.others[1] = scsi.path
     await started(lab, array())
     if chunks == "dirty":
@@ -372,7 +372,7 @@ async def test_write_protection_passes_the_gate(scsi, lab, chunks):
 
 @pytest.mark.parametrize(("level", "disks", "number"), [(1, 2, 0), (10, 4, 2)])
 async def test_a_medium_error_on_a_read_passes_the_gate(scsi, lab, level, disks, number):
-    """Limit 1. md waits for a slow write before it fails the member, and others queue behind it."""
+    """md waits for a slow write before it fails the member, and later writes queue (limit 1)."""
     lab.disks.others[number] = scsi.path
     await started(lab, array(level, disks=disks))
     await lab.driver.pin_reads(ARRAY, True)

@@ -1,4 +1,4 @@
-"""The kernel driver against the port's suite, on the kernel that this runs on."""
+"""The shared driver tests and kernel-only tests, run against the guest's kernel."""
 
 import asyncio
 import glob
@@ -44,11 +44,11 @@ CHUNK_BYTES = array(level=10).chunk_sectors * SECTOR
 DATA = b"x" * BLOCK
 MULTIPATH = "/dev/mapper/mp"
 OWN = "/dev/mapper/d8"
-"""A disk that no array of these tests has."""
+"""A disk for the host's own array. No cluster array in these tests uses it."""
 
 
 async def taken_over(lab: KernelLab, state: ArrayState, device: str) -> None:
-    """By the driver of another daemon, under the name that the kernel has for it."""
+    """Let a new daemon's driver inherit the array, and check that its kernel name is `device`."""
     await lab.driver.close()
     lab.driver = lab.new_driver()
     assert await lab.driver.inherit([state]) == (ARRAY,)
@@ -57,7 +57,7 @@ async def taken_over(lab: KernelLab, state: ArrayState, device: str) -> None:
 
 
 async def in_flight(lab: KernelLab, offset_bytes: int) -> list[asyncio.Task[None]]:
-    """8 writes, to a disk that hangs."""
+    """Start 8 writes to a disk that hangs, and wait until all are in flight."""
     writes = [asyncio.create_task(lab.write(offset_bytes + BLOCK * n, DATA)) for n in range(8)]
     await until(lambda: lab.driver.status(ARRAY).writes_in_flight >= len(writes))
     return writes
@@ -66,7 +66,7 @@ async def in_flight(lab: KernelLab, offset_bytes: int) -> list[asyncio.Task[None
 async def failing_as_a_hold_is_moved(
     lab: KernelLab, behind: int = 0
 ) -> tuple[asyncio.Task[None], list[asyncio.Task[None]]]:
-    """The move, and 8 writes that the second member refuses while it waits for them."""
+    """Fail 8 writes on member 1 while a move of the suspended range waits. Return their tasks."""
     lab.disks.hang(1)
     writes = await in_flight(lab, behind)
     hold = asyncio.create_task(lab.driver.hold(ARRAY, 1024, 2048))
@@ -78,8 +78,8 @@ async def failing_as_a_hold_is_moved(
 async def failed_everywhere(
     lab: KernelLab, broken: DeviceId, step: Coroutine[None, None, None]
 ) -> None:
-    """What is done where the failure is committed, and applied by all others: they say so again and
-    again, whether it was done in time or not."""
+    """Run `step` as if all other nodes had applied the failure of `broken`. The core then calls
+    `hasten` repeatedly, even after a call has missed its deadline."""
     done = asyncio.create_task(step)
     while not done.done():
         with suppress(AccessLateError):
@@ -89,9 +89,9 @@ async def failed_everywhere(
 
 
 async def failing_as_it_copies(lab: KernelLab, number: int) -> list[asyncio.Task[None]]:
-    """8 writes that a member refuses after the sync has come to wait for them."""
+    """Start 8 writes, and fail them on member `number` once the sync is waiting for them."""
     lab.disks.hang(number)
-    writes = await in_flight(lab, CHUNK_BYTES)  # the second chunk is on other disks
+    writes = await in_flight(lab, CHUNK_BYTES)  # In a 4-disk raid10, chunk 1 is on disks 2 and 3.
     step = asyncio.create_task(lab.driver.limit_sync(ARRAY, SIZE_SECTORS // 2))
     await until(lambda: is_in("_sync_request", "/proc/[0-9]*/stack"))
     lab.disks.give_up()
@@ -101,16 +101,16 @@ async def failing_as_it_copies(lab: KernelLab, number: int) -> list[asyncio.Task
 
 
 def attach(path: str) -> None:
-    """To the array, behind the driver's back: as `mdadm -I` does, or a daemon that is killed."""
+    """Attach a disk without the driver's knowledge, as `mdadm -I` or a killed daemon can."""
     number = os.stat(path).st_rdev
     name = f"{os.major(number)}:{os.minor(number)}"
     Path("/sys/block/md_data/md/new_dev").write_text(name)
 
 
 def is_in(function: str, stacks: str = "/proc/self/task/*/stack") -> bool:
-    """Whether a thread of this process, or of others, waits in this function of the kernel."""
+    """Whether any kernel stack that matches the glob `stacks` contains `function`."""
     for stack in glob.iglob(stacks):
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # The thread has exited.
             if function in Path(stack).read_text():
                 return True
     return False
@@ -132,7 +132,7 @@ async def lab(bench: Disks) -> AsyncIterator[KernelLab]:
 
 @pytest.fixture
 def scsi() -> Iterator[ScsiDisk]:
-    """To be named before `lab`, which stops the array that uses it."""
+    """List this fixture before `lab`, so that the array stops before the disk is removed."""
     disk = ScsiDisk()
     yield disk
     disk.close()
@@ -140,7 +140,7 @@ def scsi() -> Iterator[ScsiDisk]:
 
 @pytest.fixture
 def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
-    """The one path of a device that queues while it has none; to be named before `lab`."""
+    """The only path of `MULTIPATH`, which queues I/O without a path. List it before `lab`."""
     sh("modprobe", "-a", "dm-multipath", "dm-round-robin")
     path = f"round-robin 0 1 1 {scsi.path} 1"
     sectors = sh("blockdev", "--getsz", scsi.path)
@@ -152,11 +152,11 @@ def multipath(scsi: ScsiDisk) -> Iterator[ScsiDisk]:
 
 
 class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
-    """All of the port, and what only arrays with a device have."""
+    """All shared driver tests, plus the tests that need a real block device."""
 
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_recovery_ends_if_it_took_a_write_that_failed_before(self, lab, level):
-        """md lists that block as bad, and adds no entry for the second failure."""
+        """md already lists the block as bad, so it adds no entry for the second failure."""
         await lab.start(no_bitmap(level))
         await out_of_use(lab, device(1))
         write = await refused_write(lab, device(0))
@@ -170,7 +170,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_who_only_looks_at_it_does_not_keep_it_from_being_stopped(
         self, lab: KernelLab
     ) -> None:
-        """As udev does whenever a program that wrote to it has closed it, at an umount."""
+        """udev briefly opens an array after a program that wrote to it closes it, as in umount."""
         await lab.start(array())
         path = lab.driver.device_path(ARRAY)
         claim = os.open(path, os.O_RDONLY | os.O_EXCL)
@@ -182,7 +182,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_disk_is_pulled(self, scsi: ScsiDisk, lab: KernelLab, level: int) -> None:
-        """md keeps what is left of it until it is removed; a daemon may start meanwhile."""
+        """md keeps the vanished member until it is removed, and a daemon may start meanwhile."""
         lab.disks.others[1] = scsi.path
         state = array(level=level)
         await lab.start(state)
@@ -205,7 +205,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_hold_waits_for_a_disk_that_has_no_path(
         self, multipath: ScsiDisk, lab: KernelLab
     ) -> None:
-        """What is sent to it is queued, and does not count as in flight: md does not hang."""
+        """Requests that multipath queues do not count as in flight, yet md is not hung."""
         lab.disks.others[1] = MULTIPATH
         await lab.driver.close()
         driver = lab.driver = lab.new_driver(hold_deadline_ms=1_000)
@@ -232,7 +232,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert step.copied_sectors == step.planned_sectors > 0
 
     async def test_a_spare_is_pulled(self, scsi: ScsiDisk, lab: KernelLab) -> None:
-        """md has no reason to notice it."""
+        """md never accesses a spare, so the driver itself must notice the removal."""
         lab.disks.others[2] = scsi.path
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
@@ -246,8 +246,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_spare_that_mdadm_has_added_by_itself_is_taken_over(
         self, lab: KernelLab
     ) -> None:
-        """udev runs `mdadm -I` for each member that was written, unless our rule is there: it finds
-        the array by its UUID."""
+        """Without mdcluster's rule, udev runs `mdadm -I` on each member that was written. mdadm
+        then finds the array by its UUID and attaches the member."""
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
         attach(lab.path(spare.device))
@@ -258,7 +258,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_new_daemon_leaves_a_spare_alone_that_nobody_noted(
         self, lab: KernelLab
     ) -> None:
-        """The one before was killed while it attached it, or mdadm did that by itself."""
+        """The previous daemon was killed while attaching the spare, or mdadm attached it."""
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
         attach(lab.path(spare.device))
@@ -273,8 +273,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_what_mdadm_has_attached_gets_no_role(
         self, lab: KernelLab, kind: SyncKind
     ) -> None:
-        """md would give it one that is vacant as soon as it may copy, and write over its
-        superblock: it has no data offset."""
+        """At the next sync, md would give a vacant role to the foreign spare. The spare has no data
+        offset, so the recovery would overwrite its superblock."""
         await lab.start(array(disks=3))
         await out_of_use(lab, member(1).device)
         stranger = member(5).device
@@ -307,11 +307,11 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.write(0, b"a" * BLOCK)
 
     async def test_whoever_writes_while_it_starts_waits(self, lab: KernelLab) -> None:
-        """As a mount that udev begins; md is to be set up behind it all the same."""
+        """udev can trigger a mount this early. The driver must still finish setting md up."""
 
         def write_soon() -> None:
             while True:
-                with suppress(OSError):  # not there yet, or read-only
+                with suppress(OSError):  # The device does not exist yet, or is still read-only.
                     write("/dev/md_data", 0, bytes(BLOCK))
                     return
                 time.sleep(0.001)
@@ -339,7 +339,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             end = (hi + 1024) * SECTOR
             await until(lambda end=end: lab.data_of(second) == wanted[:end] + before[end:])
 
-        step = await lab.driver.slide_sync(ARRAY, 3072, SIZE_SECTORS)  # md would finish unwatched
+        # The driver ignores a lead that reaches the end, where md would finish unobserved.
+        step = await lab.driver.slide_sync(ARRAY, 3072, SIZE_SECTORS)
         assert step.planned_sectors == step.copied_sectors > 0
         await asyncio.sleep(0.5)
         assert lab.data_of(second)[3072 * SECTOR :] == before[3072 * SECTOR :]
@@ -349,7 +350,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_foreign_sync_action_copies_nothing(self, lab: KernelLab, level: int) -> None:
-        """`checkarray --cancel --all` writes idle to every array."""
+        """`checkarray --cancel --all` writes "idle" to the `sync_action` of every array."""
         action = Path("/sys/block/md_data/md/sync_action")
         first, second = member(0).device, member(1).device
         await lab.start(array(level=level))
@@ -375,8 +376,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_new_daemon_takes_over_an_array_whose_writes_wait(
         self, lab: KernelLab, level: int
     ) -> None:
-        """A sync that has ended lets nobody write before the daemon says so, which was killed; to
-        hold writes would wait for those."""
+        """A finished sync leaves the array write-pending, and the daemon dies before activating it.
+        Suspending a range would then wait for the blocked writes."""
         await lab.start(array(level=level))
         await lab.write(0, b"a" * BLOCK)
         await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, 0)
@@ -402,8 +403,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_new_daemon_attaches_a_device_to_an_array_that_was_copying(
         self, lab: KernelLab, level: int
     ) -> None:
-        """The sync that it stops leaves writes waiting, and they wait until that commit is applied
-        everywhere."""
+        """The new daemon stops the sync, which blocks writes. They must stay blocked until all
+        nodes have applied the commit that adds the device."""
         await lab.start(array(level=level))
         await lab.write(0, DATA)
         await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
@@ -421,7 +422,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_new_daemon_changes_the_shape_of_an_array_that_nobody_has_written_to(
         self, lab: KernelLab
     ) -> None:
-        """md asks first whether it may write, and waits for the answer under its lock."""
+        """md first goes write-pending, and holds its lock until the driver activates the array."""
         await lab.start(array())
         await taken_over(lab, array(), "md_data")
         async with asyncio.timeout(PATIENCE_S):
@@ -429,7 +430,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert lab.driver.status(ARRAY).raid_disks == 3
 
     async def test_a_new_daemon_finds_the_shape_that_md_has(self, lab: KernelLab) -> None:
-        """What was committed last may have been stored, but not applied."""
+        """The previous daemon may have stored the latest commit without applying it."""
         await lab.start(array())
         await lab.driver.close()
         lab.driver = lab.new_driver()
@@ -466,7 +467,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("by_md", [False, True])
     async def test_a_sync_stops_between_fail_and_unblock(self, lab, by_md):
-        """The writer stops its sync there, and no `hasten` comes any more."""
+        """The writer stops its sync between these two calls, and no further `hasten` follows."""
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=10, disks=4))
         await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
@@ -508,7 +509,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_spectator_is_shown_less_at_once_and_more_when_it_starts_anew(
         self, lab: KernelLab
     ) -> None:
-        """md uses of an array that it only reads what it did when that was started."""
+        """md keeps the component size with which a read-only array was started."""
         await lab.start(array(), -1, read_only=True)
         for size, shown in (
             (SIZE_SECTORS // 2, SIZE_SECTORS // 2),
@@ -523,7 +524,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_write_that_fails_while_a_hold_is_moved(
         self, lab: KernelLab, level: int
     ) -> None:
-        """Before 6.7 a raid10 waits for it under md's lock, without which nobody releases it."""
+        """Before Linux 6.7, raid10 waits for the write under the lock needed to unblock it."""
         await lab.start(array(level=level))
         broken = member(1).device
         hold, writes = await failing_as_a_hold_is_moved(lab)
@@ -540,7 +541,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         assert await lab.read(0, 8 * BLOCK) == 8 * DATA
 
     async def test_a_move_under_mds_lock_keeps_its_turn_past_the_deadline(self, lab):
-        """Since 6.7 it holds no lock, and nodes take no turns."""
+        """Since Linux 6.7, moving a suspended range holds no lock, so nodes need not take turns."""
         await lab.driver.close()
         driver = lab.driver = lab.new_driver(hold_deadline_ms=1_000)
         driver.listen(lab)
@@ -562,7 +563,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_the_last_good_member_refuses_writes_while_a_hold_is_moved(
         self, lab: KernelLab, level: int
     ) -> None:
-        """It stays in use, so nobody else ends the move that waits for them."""
+        """No commit fails the last member, so `unblock` alone must let the waiting move finish."""
         await lab.start(array(level=level))
         await out_of_use(lab, member(0).device)
         last = member(1).device
@@ -578,7 +579,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_write_that_only_a_failed_mirror_took(self, lab, level):
-        """md reports success for it, so it must wait until the member that stays has it."""
+        """md will report success, so the write must wait until the remaining member has it."""
         mirror, last = member(0).device, member(1).device
         await lab.start(array(level))
         await lab.write(0, b"a" * BLOCK)
@@ -610,7 +611,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
         await lab.driver.fail(ARRAY, mirror)
         await lab.driver.unblock(ARRAY, mirror)
         async with asyncio.timeout(PATIENCE_S):
-            while not write.done():  # behind a gate, md sees the last copy's error later
+            while not write.done():  # An error gate delays the last copy's error.
                 await lab.driver.unblock(ARRAY, last)
                 await lab.driver.activate(ARRAY)
                 await asyncio.wait([write], timeout=0.5)
@@ -619,11 +620,11 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_member_that_stays_gets_what_it_refused_while_a_hold_is_moved(
         self, lab: KernelLab
     ) -> None:
-        """Of three, with one gone, each of the others has the last copy of something: what both
-        should have counts as done when one has it."""
+        """In a degraded 3-disk raid10, neither remaining member can be failed. md counts a write to
+        both as successful if only one of them has it."""
         await lab.start(array(level=10, disks=3))
         await out_of_use(lab, member(0).device)
-        last, behind = member(1).device, 2 * CHUNK_BYTES  # the third chunk is on both
+        last, behind = member(1).device, 2 * CHUNK_BYTES  # Chunk 2 is on members 1 and 2.
         hold, writes = await failing_as_a_hold_is_moved(lab, behind)
         await lab.failure_of(last)
         lab.disks.heal()
@@ -637,7 +638,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_member_that_hangs_is_not_waited_for_when_all_end_its_use(
         self, lab: KernelLab, level: int
     ) -> None:
-        """Only what was in flight to it waits until it answers."""
+        """Only the writes that were already in flight to the hung member wait for it."""
         await lab.start(array(level=level))
         hung = member(1).device
         lab.disks.hang(1)
@@ -660,7 +661,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_the_last_good_member_refuses_writes_when_another_has_just_recovered(
         self, lab: KernelLab, level: int
     ) -> None:
-        """md counts on that one at once, but others read the old one until a commit says so."""
+        """md trusts the recovered member at once, but other nodes do so only after a commit."""
         last, fresh = member(1).device, member(2, MemberState.RECOVERING, role=0)
         await lab.start(array(level=level))
         await out_of_use(lab, member(0).device)
@@ -681,8 +682,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_write_that_fails_while_md_is_changed(
         self, lab: KernelLab, level: int, what: str
     ) -> None:
-        """Since 6.7 md waits for all writes in most of what changes an array: whoever waits with it
-        must not be in the way of their release."""
+        """Since Linux 6.7, most reconfigurations wait for all writes in flight. A driver call that
+        waits in md must not prevent failed writes from being unblocked."""
         driver, old, broken = lab.driver, member(0).device, member(3).device
         fresh = member(4, MemberState.RECOVERING, role=0)
         changes: dict[str, Callable[[], Awaitable[None]]] = {
@@ -700,18 +701,18 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
             await out_of_use(lab, old)
             await driver.add(ARRAY, fresh, lab.path(fresh.device))
         lab.disks.hang(3)
-        writes = await in_flight(lab, CHUNK_BYTES)  # the second chunk is on the last two
+        writes = await in_flight(lab, CHUNK_BYTES)  # In the raid10, chunk 1 is on disks 2 and 3.
         change = asyncio.ensure_future(changes[what]())
         await until(lambda: change.done() or is_in("mddev_suspend"))
         lab.disks.give_up()
         await lab.failure_of(broken)
-        stop = asyncio.create_task(driver.stop_sync(ARRAY))  # as for any failure
+        stop = asyncio.create_task(driver.stop_sync(ARRAY))  # The core does this on any failure.
         await asyncio.sleep(0)
         await failed_everywhere(lab, broken, driver.fail(ARRAY, broken))
         await driver.unblock(ARRAY, broken)
         await driver.activate(ARRAY)
         await asyncio.gather(stop, *writes)
-        if what == "start_sync":  # others are put off
+        if what == "start_sync":  # This call may fail. The driver only delays the other changes.
             with suppress(DriverError):
                 await change
             await driver.stop_sync(ARRAY)
@@ -727,8 +728,8 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
 
     @pytest.mark.parametrize("level", [1, 10])
     async def test_a_write_that_fails_while_md_copies(self, lab: KernelLab, level: int) -> None:
-        """md's thread waits for it before the next block of a raid10, and whoever stops that waits
-        for the thread. All others have ended the use of the member then."""
+        """raid10's sync thread waits for the failed write, and stopping the sync waits for that
+        thread. By then, all other nodes have stopped using the member."""
         driver, broken = lab.driver, member(3).device
         await lab.start(array(level=level, disks=4))
         await driver.start_sync(ARRAY, SyncKind.CHECK, 0)
@@ -746,7 +747,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_a_new_daemon_takes_over_what_waits_for_a_dying_disk(
         self, lab: KernelLab, level: int, *, copies: bool
     ) -> None:
-        """It has to speak before that is over: others end the use of the disk when it says so."""
+        """The new daemon must report the failure early, so that other nodes drop the disk."""
         state, broken = array(level=level, disks=4), member(3).device
         await lab.start(state)
         if copies:
@@ -788,7 +789,7 @@ class TestKernel(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
     async def test_the_last_good_member_refuses_writes_while_md_copies(
         self, lab: KernelLab
     ) -> None:
-        """It stays in use: nobody else can say that they may go."""
+        """No commit fails the last member, so this node must unblock the writes by itself."""
         driver, last, fresh = lab.driver, member(1).device, member(2, MemberState.RECOVERING, 0)
         await lab.start(array(level=10))
         await out_of_use(lab, member(0).device)

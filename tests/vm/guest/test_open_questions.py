@@ -1,7 +1,7 @@
-"""What stock kernels do where the driver's rules are at their limits (docs/reference/KERNEL.md).
+"""Measurements of stock kernels at the limits that `docs/reference/KERNEL.md` describes.
 
-Each test asserts what Linux 6.1 and 6.12 were seen to do, good or bad, so that a kernel which
-differs is noticed, and prints its figures. MEASURE_ROUNDS=25 repeats the races more often.
+Each test prints its figures and asserts the behaviour observed on Linux 6.1 and 6.12, good or bad,
+so that a different kernel is noticed. `MEASURE_ROUNDS=25` repeats the races more often.
 """
 
 import os
@@ -43,8 +43,8 @@ WRITES = 16
 ROUNDS = int(os.environ.get("MEASURE_ROUNDS", "3"))
 LOOK_S = 1.0
 LEVELS = pytest.mark.parametrize("level", [1, 10])
-FRESH = [number * CHUNK for number in range(WRITES)]  # each the first write to its chunk
-SOON_MS = 200  # all the writes are on their way before the first one fails
+FRESH = [number * CHUNK for number in range(WRITES)]  # one byte offset in each bitmap chunk
+SOON_MS = 200  # This delay lets all writes get in flight before the first write fails.
 NO_META = Fault(0, DATA_OFFSET_SECTORS, writes_fail=True, writes_ms=SOON_MS)
 NO_DATA = Fault(DATA_OFFSET_SECTORS, END, writes_fail=True, writes_ms=SOON_MS)
 NOTHING = Fault(0, END, writes_fail=True, writes_ms=SOON_MS)
@@ -61,7 +61,7 @@ def disks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TrialDisks]:
 
 @pytest.fixture
 def make(disks: TrialDisks, tmp_path: Path) -> Iterator[Make]:
-    """A fresh array of this level; the one before is stopped."""
+    """A factory that stops the previous array, and starts a new array of the given level."""
     running: list[KernelArray] = []
 
     def clear() -> None:
@@ -80,7 +80,7 @@ def make(disks: TrialDisks, tmp_path: Path) -> Iterator[Make]:
 
 
 def told(text: str) -> None:
-    """A figure."""
+    """Print a measurement together with the kernel's version."""
     print(f"\nfigure: Linux {os.uname().release}: {text}", flush=True)
 
 
@@ -89,7 +89,7 @@ def told(text: str) -> None:
 
 @LEVELS
 def test_a_failing_bitmap_page_lets_writes_through(make: Make, level: int) -> None:
-    """md sets the member faulty at once, and what is on its way to it is then no failure."""
+    """md marks the member faulty at once, and then ignores errors of writes in flight to it."""
     acknowledged = []
     for _ in range(max(4, ROUNDS)):
         bench = make(level)
@@ -111,7 +111,7 @@ def test_where_no_page_is_to_be_written_all_wait(make: Make, level: int, fault: 
     writes = bench.writes(FRESH, b"x")
     time.sleep(LOOK_S)
     failed = sorted(bench.second.dir.flags & {"faulty", "blocked"})
-    if fault is NO_META:  # nothing is written there, nothing fails
+    if fault is NO_META:  # All bits are already set, so md writes no bitmap page.
         assert (len(writes.acknowledged), failed) == (WRITES, [])
     else:
         assert (len(writes.acknowledged), failed) == (0, ["blocked"])
@@ -119,7 +119,7 @@ def test_where_no_page_is_to_be_written_all_wait(make: Make, level: int, fault: 
 
 @LEVELS
 def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -> None:
-    """512 extents a member: then md sets it faulty, and what fails later is acknowledged."""
+    """md lists up to 512 bad extents, then fails the member and acknowledges later failures."""
     bench = make(level)
     bench.mark_all()
     for number in range(512):
@@ -134,7 +134,7 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
     soon = [offset for offset in writes.acknowledged if offset < 8 * CHUNK]
     told(f"raid{level}, list full: {len(writes.acknowledged) - len(soon)} of 8 late ones through")
     assert writes.acknowledged
-    bench.disks.set(1)  # or it repeats the sectors of each for long
+    bench.disks.set(1)  # Heal the disk, or md would slowly retry each write sector by sector.
     bench.array.failures.fail(bench.second.device, 1)
     bench.array.failures.unblock(bench.second.device)
     bench.array.admission.activate()
@@ -143,20 +143,20 @@ def test_a_full_list_of_bad_blocks_lets_writes_through(make: Make, level: int) -
 
 
 def went_on(bench: Bench, writes: Writes) -> bool:
-    """Whether all are acknowledged; what md asks meanwhile is answered."""
+    """Clear any write-pending state, and return whether all writes have completed."""
     bench.array.admission.answer_write_pending()
     return not writes.waiting
 
 
 @LEVELS
 def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) -> None:
-    """-blocked is not enough (raid10.c, wait_blocked_dev): md is told to forget write errors."""
+    """`-blocked` is not enough: write errors must be cleared too (raid10.c, wait_blocked_dev)."""
     bench = make(level)
     bench.mark_all()
     bench.disks.set(1, NO_DATA)
     first = bench.writes([0], b"x")
     bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
-    time.sleep(LOOK_S)  # md repeats the write sector by sector
+    time.sleep(LOOK_S)  # md retries the write sector by sector.
     bench.array.failures.fail(bench.second.device, 1)
     bench.second.dir.write("state", "-blocked")
     bench.array.admission.activate()
@@ -169,7 +169,7 @@ def test_raid10_waits_for_bad_blocks_of_a_faulty_member(make: Make, level: int) 
 
 
 def test_reads_are_pinned_anew_once_the_failed_writes_are_released(make: Make) -> None:
-    """Linux waits for writes in flight where write-mostly changes: for good while they are held."""
+    """Changing write-mostly waits for writes in flight, so it hangs while writes are blocked."""
     bench = make(1)
     bench.mark_all()
     bench.array.reads.apply()
@@ -177,7 +177,7 @@ def test_reads_are_pinned_anew_once_the_failed_writes_are_released(make: Make) -
     bench.disks.set(0, NO_DATA)
     writes = bench.writes(FRESH, b"x")
     bench.array.md.until(lambda: bool(bench.array.table.held_by_failure()), "no failure")
-    bench.disks.set(0)  # or it repeats the sectors of each for long
+    bench.disks.set(0)  # Heal the disk, or md would slowly retry each write sector by sector.
     bench.array.failures.fail(first.device, 1)
     bench.array.reads.apply()
     assert not writes.acknowledged
@@ -189,7 +189,7 @@ def test_reads_are_pinned_anew_once_the_failed_writes_are_released(make: Make) -
 
 
 def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
-    """narrow_write_error of raid1.c: one block of the device after the other, in md's thread."""
+    """md's thread retries the write one logical block at a time (raid1.c, narrow_write_error)."""
     bench = make(1)
     bench.mark_all()
     before = writes_of(bench, 1)
@@ -203,7 +203,7 @@ def test_a_failing_write_is_repeated_by_sectors(make: Make) -> None:
 
 
 def writes_of(bench: Bench, number: int) -> tuple[int, int]:
-    """Requests and sectors written to a member."""
+    """Return the numbers of write requests and of written sectors of a member."""
     member = list(bench.array.table.members.values())[number]
     words = (member.dir.block / "stat").read_text().split()
     return int(words[4]), int(words[6])
@@ -214,7 +214,7 @@ def writes_of(bench: Bench, number: int) -> tuple[int, int]:
 
 @LEVELS
 def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> None:
-    """Since Linux 6.5 who finds a page clean does not wait for who is just writing it."""
+    """Since Linux 6.5, a write does not wait for a bitmap page that another thread is writing."""
     early = []
     for _ in range(max(3, ROUNDS)):
         bench = make(level)
@@ -236,7 +236,7 @@ def test_whether_bits_are_on_disk_before_the_writes(make: Make, level: int) -> N
 
 @LEVELS
 def test_no_bitmap_closes_limit_1(make, level):
-    """The faults that let first writes through with a bitmap."""
+    """Faults that cause early acknowledgements with a bitmap cause none without a bitmap."""
     for fault in (NO_META, *[NOTHING] * ROUNDS):
         bench = make(level, BitmapMode.NONE)
         bench.disks.set(1, fault)
@@ -251,7 +251,7 @@ def test_no_bitmap_closes_limit_1(make, level):
 
 @LEVELS
 def test_no_bitmap_closes_limit_2(make, level):
-    """No page is written that a write could overtake: the members get the data and nothing else."""
+    """Without a bitmap, md writes only data, so there is no bitmap page to overtake."""
     bench = make(level, BitmapMode.NONE)
     for number in (0, 1):
         bench.disks.set(number, Fault(0, DATA_OFFSET_SECTORS, writes_ms=700))
@@ -266,13 +266,13 @@ def test_no_bitmap_closes_limit_2(make, level):
 
 
 def read_error(bench: Bench) -> tuple[bytes, bytes]:
-    """Member 0 fails a read; while md repairs it another host writes. What is on both then."""
+    """Write as another host while md repairs a read error. Return each member's first byte."""
     old, new = b"o" * BLOCK, b"n" * BLOCK
     for number in (0, 1):
         bench.put(number, 0, old)
     at = DATA_OFFSET_SECTORS
     if bench.array.md.geometry.level == 1:
-        bench.second.dir.write("state", "writemostly")  # the first one is read
+        bench.second.dir.write("state", "writemostly")  # This directs reads to member 0.
     bench.disks.set(0, Fault(at, at + 8, reads_fail=True, writes_ms=500))
     reader = threading.Thread(target=read, args=(bench.array.md.device_path, 0, BLOCK), daemon=True)
     reader.start()
@@ -285,7 +285,7 @@ def read_error(bench: Bench) -> tuple[bytes, bytes]:
 
 
 def unguarded(bench: Bench) -> Bench:
-    """As md is by itself: the driver's own cure is taken away."""
+    """Undo the driver's work-arounds for read errors, which restores md's default behaviour."""
     bench.array.md.dir.write("max_read_errors", READ_ERRORS_MAX)
     for member in bench.array.table.members.values():
         member.set_flag("failfast", "failfast", on=False)
@@ -295,14 +295,14 @@ def unguarded(bench: Bench) -> Bench:
 
 @LEVELS
 def test_a_read_error_undoes_what_another_host_writes(make: Make, level: int) -> None:
-    """md writes to the member what it has read from another one some time before."""
+    """md repairs the block with data that it read from the mirror before the other host wrote."""
     bench = unguarded(make(level))
     assert read_error(bench) == (b"o", b"n")
 
 
 @LEVELS
 def test_no_block_is_rewritten_where_read_errors_fail_the_member(make: Make, level: int) -> None:
-    """`max_read_errors = 0`; the raid1 of Linux before 6.8 does not know it."""
+    """`max_read_errors = 0` prevents the rewrite, but raid1 ignores it before Linux 6.8."""
     bench = unguarded(make(level))
     bench.array.md.dir.write("max_read_errors", 0)
     left = read_error(bench)
@@ -323,7 +323,7 @@ def test_the_driver_lets_no_block_be_rewritten(make: Make, level: int) -> None:
 @LEVELS
 @pytest.mark.parametrize("mostly", [False, True], ids=["failfast", "failfast+writemostly"])
 def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: bool) -> None:
-    """With it a failing write is no longer held at all, but on write-mostly members of a raid1."""
+    """With failfast, md blocks a failed write only on a write-mostly member of a raid1."""
 
     def set_flags(bench: Bench) -> None:
         unguarded(bench)
@@ -350,7 +350,7 @@ def test_failfast_cures_reads_and_spoils_writes(make: Make, level: int, mostly: 
 
 
 def writers(bench: Bench, count: int, ended: threading.Event) -> list[threading.Thread]:
-    """Random blocks all over the array, until it ends or a write fails."""
+    """Start threads that write random blocks until `ended` is set or a write fails."""
 
     def work(seed: int) -> None:
         place = random.Random(seed)
@@ -398,7 +398,7 @@ def test_no_write_lands_in_a_confirmed_hold(make: Make, preempt: str) -> None:
 
 @pytest.mark.parametrize("rule", [True, False], ids=["rule", "control"])
 def test_answering_by_the_rule_releases_no_fault_unseen(make: Make, rule: bool) -> None:
-    """Who answers every write-pending at once (the control) lets writes through."""
+    """The control activates the array at every write-pending, and must lose acknowledged writes."""
     lost = 0
     for number in range(ROUNDS):
         bench, ended = make(1), threading.Event()
@@ -430,7 +430,7 @@ def test_answering_by_the_rule_releases_no_fault_unseen(make: Make, rule: bool) 
 
 
 def count_up(bench: Bench, number: int, done: list[int], ended: threading.Event) -> None:
-    """One block again and again, each time with the next number in it."""
+    """Keep rewriting one block with a rising counter, and record the last value in `done`."""
     value = 0
     try:
         while not ended.is_set():
@@ -449,7 +449,7 @@ def answer_all(array: KernelArray, ended: threading.Event) -> None:
         time.sleep(0.002)
 
 
-# --- what passes through ------------------------------------------------------------------------
+# --- flushes and discards -----------------------------------------------------------------------
 
 
 @LEVELS
@@ -473,13 +473,13 @@ def test_flushes_reach_every_member_and_discards_wait_in_holds(make: Make, level
 
 
 def flushes_of(device: str) -> int:
-    """Documentation/block/stat.rst; counted for devices with a queue of requests."""
+    """Return the flush count (Documentation/block/stat.rst). Only request-based devices count."""
     return int(Path(f"/sys/block/{Path(device).name}/stat").read_text().split()[15])
 
 
 @LEVELS
 def test_a_discard_that_fails_on_one_member_is_no_failure(make: Make, level: int) -> None:
-    """md ignores it: the members differ from then on in what nobody needs any more."""
+    """md ignores the error, so the members then differ in the discarded range."""
     bench = make(level)
     write(bench.array.md.device_path, 0, b"z" * CHUNK)
     bench.disks.set(1, NO_DATA)
@@ -505,7 +505,7 @@ def test_the_ioctls_tell_what_sysfs_tells(make: Make) -> None:
 
 
 def test_what_mdadm_does_to_a_running_array(make: Make) -> None:
-    """It looks; it changes and stops nothing."""
+    """mdadm can inspect the array, but cannot change or stop it."""
     bench = make(1)
     path, member = bench.array.md.device_path, bench.disks.path(1)
     before = [m.dir.flags for m in bench.array.table.members.values()]

@@ -1,8 +1,8 @@
-"""Plays the scripts of `trace_script` on the kernel that this runs on: `... FILE [AFTER]`.
+"""Guest-only program that records traces of the `trace_script` scripts: `... FILE [AFTER]`.
 
-Each trace is appended to the file behind a line with its name. One that hangs is noted in a line
-`#! ... hangs` and ends the recording, for nothing gets such an array out of a kernel: boot it
-again and go on with those after it. In a guest, nowhere else.
+Each trace is appended to FILE after a line with the script's name. If a script hangs, the program
+writes `#! NAME hangs` and exits, because only a reboot removes a hung array. After the reboot, pass
+NAME as AFTER to continue with the next script.
 """
 
 import asyncio
@@ -19,14 +19,14 @@ from tests.unit.md.trace_script import SCRIPTS, steps
 from tests.vm.guest.kernel_lab import Disks, KernelLab
 
 QUIET_S: Final = 0.25
-"""The driver looks every 200 ms for what md does not tell."""
+"""This exceeds the 200 ms interval at which the driver polls md for unsignalled changes."""
 LOOK_S: Final = 0.02
 LIMIT_S: Final = 120.0
-"""For a whole script."""
+"""Timeout for one whole script."""
 
 
 class KernelBench(KernelLab):
-    """The kernel's driver, as a bench for scripts. Without gates, so that md meets the errors."""
+    """The kernel driver as a bench for scripts. It has no error gates, so md sees the errors."""
 
     def __init__(self, disks):
         super().__init__(disks, None)
@@ -39,7 +39,7 @@ class KernelBench(KernelLab):
 
 
 async def _quiet(look: Callable[[], Line]) -> None:
-    """Until nothing has changed for so long."""
+    """Wait until the result of `look` has not changed for `QUIET_S`."""
     loop = asyncio.get_running_loop()
     before, since_s = look(), loop.time()
     while loop.time() < since_s + QUIET_S:
@@ -50,7 +50,7 @@ async def _quiet(look: Callable[[], Line]) -> None:
 
 
 async def _record(disks: Disks, script: str, out: TextIO) -> None:
-    """TimeoutError if it hangs."""
+    """Play one script and write its trace to `out`. Raise TimeoutError if the script hangs."""
     bench = KernelBench(disks)
     player = Player(bench)
     before: Line | None = None
@@ -63,7 +63,7 @@ async def _record(disks: Disks, script: str, out: TextIO) -> None:
 
 
 def main(target: str, after: str = "") -> None:
-    """All scripts, or those after the one with this name."""
+    """Record all scripts, or only the scripts that follow the script named `after`."""
     names = list(SCRIPTS)
     with tempfile.TemporaryDirectory() as folder, open(target, "a") as out:
         disks = Disks(Path(folder))

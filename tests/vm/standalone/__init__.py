@@ -1,3 +1,3 @@
-"""Programs of the lab that run without site packages, as `python -I -S`: in a guest, where each
-import costs, or beside the lab; and what they share with it. Standard library alone.
+"""Lab programs that run as `python -I -S`, and the modules that they share with the lab.
+They may import only the standard library, which also keeps their start fast in a guest.
 """

@@ -1,9 +1,9 @@
-"""The lab's agent in a guest: does what comes in by a virtio-serial port, several things at once.
+"""The lab's agent in a guest, which serves concurrent requests from a virtio-serial port.
 
-Run by the guest's first process as `python -I -S agent.py`, so it imports the standard library
-and its neighbours alone. It says hello once it listens: that is the sign that a guest is ready.
-A command never makes it wait for ever: whoever does not end in time is killed with all its
-process group, and whoever cannot be killed is reported with where in the kernel it hangs.
+The guest's init runs it as `python -I -S agent.py`, so it may import only the standard library and
+this package. Its hello message tells the lab that the guest is ready.
+A command that times out is killed with its process group. If it survives SIGKILL, the agent
+replies with the command's kernel stack, so no command can block the agent forever.
 """
 
 import itertools
@@ -28,17 +28,17 @@ from tests.vm.standalone.ports import open_port
 
 PORT = "lab.agent"
 OUTPUT_MAX_BYTES = 1 << 20
-"""Kept of each of a command's two outputs: the last bytes."""
+"""Only this many final bytes of a command's stdout, and of its stderr, are kept."""
 KILL_LIMIT_S = 2.0
 """How long a killed process may take to end before it counts as stuck."""
 DRAIN_LIMIT_S = 0.3
-"""How long output is read on after the process ended: its children may hold the pipe for ever."""
+"""How long to keep reading after a process exits. Its children may hold the pipe open forever."""
 AT_ONCE_MAX = 64
 CONNECT_LIMIT_S = 2.0
 
 
 class Output:
-    """Reads one pipe in a thread and keeps the end of what came."""
+    """Collector that reads a pipe in a thread and keeps the last `OUTPUT_MAX_BYTES`."""
 
     def __init__(self, pipe: IO[bytes]) -> None:
         self._pipe = pipe
@@ -60,7 +60,7 @@ class Output:
 
 
 class Agent:
-    """Answers every request exactly once, each in a thread of its own."""
+    """Server that answers every request exactly once, each in its own thread."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -89,7 +89,7 @@ class Agent:
         while True:
             data = os.read(self._port, 1 << 16)
             if not data:
-                time.sleep(0.05)  # nobody is connected to the port just now
+                time.sleep(0.05)  # The host is not connected to the port at the moment.
             for message in reader.feed(data):
                 self._places.acquire()
                 threading.Thread(target=self._answer, args=(message,), daemon=True).start()
@@ -97,7 +97,7 @@ class Agent:
     def _answer(self, message: Message) -> None:
         try:
             answer = self._actions[message["do"]](message)
-        except Exception as error:  # noqa: BLE001  # whatever it was, the lab must hear of it
+        except Exception as error:  # noqa: BLE001  # The lab needs a reply for every error.
             answer = {"error": f"{type(error).__name__}: {error}"}
         try:
             self._send({"id": message.get("id"), **answer})
@@ -187,7 +187,7 @@ class Agent:
         return {}
 
     def _receive(self, message: Message) -> Message:
-        """What came; empty once it was closed, None if nothing comes in time."""
+        """Reply with the received data. It is empty at end of stream, and None after a timeout."""
         stream = self._streams[message["stream"]]
         if not select.select([stream], [], [], message["timeout_s"])[0]:
             return {"data": None}
@@ -223,7 +223,7 @@ def _read_direct(message: Message) -> bytes:
     size = min(message["size"], CHUNK_MAX_BYTES)
     file = os.open(message["path"], os.O_RDONLY | os.O_DIRECT)
     try:
-        with mmap.mmap(-1, size) as buffer:  # memory at a page's start, as O_DIRECT needs it
+        with mmap.mmap(-1, size) as buffer:  # O_DIRECT needs an aligned buffer.
             return buffer[: os.preadv(file, [buffer], message["offset"])]
     finally:
         os.close(file)
@@ -247,11 +247,11 @@ def _feed(pipe: IO[bytes], data: bytes) -> None:
         pipe.write(data)
         pipe.close()
     except BrokenPipeError:
-        pass  # it has ended, or does not want to read more
+        pass  # The command has exited or closed its stdin.
 
 
 def _ended(process: "subprocess.Popen[bytes]", timeout_s: float) -> tuple[int | None, str]:
-    """Its exit code; or None once it was killed, and where it hangs if that did not end it."""
+    """Return (exit code, ""), or kill on timeout and return (None, the kernel stack if stuck)."""
     try:
         return process.wait(timeout_s), ""
     except subprocess.TimeoutExpired:

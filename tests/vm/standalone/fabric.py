@@ -1,6 +1,6 @@
-"""What an Ethernet switch decides: where a frame goes, when, and which cuts it meets. No I/O.
+"""Forwarding logic of the lab's Ethernet switch: target ports, delays and cuts. It does no I/O.
 
-Run in a process of its own without site packages: it imports the standard library alone.
+The switch process has no site packages, so this module may import only the standard library.
 
 >>> fabric = Fabric()
 >>> fabric.add("node1"), fabric.add("node2")
@@ -12,15 +12,15 @@ Run in a process of its own without site packages: it imports the standard libra
 from dataclasses import asdict, dataclass, field
 
 HEADER_BYTES = 14
-"""Target and source address, and the type: a shorter frame is dropped."""
+"""Size of the Ethernet header: two addresses and the type. Shorter frames are dropped."""
 ADDRESS_BYTES = 6
 GROUP_BIT = 1
-"""Of an address's first byte: a broadcast or a multicast, for everybody."""
+"""The bit in an address's first byte that marks a broadcast or multicast."""
 
 
 @dataclass(slots=True)
 class Count:
-    """What passed a port, or a pair of them."""
+    """Traffic counters for one direction between two ports."""
 
     frames: int = 0
     octets: int = 0
@@ -33,27 +33,27 @@ class Count:
 
 @dataclass(slots=True)
 class Fabric:
-    """The ports, what was cut, and where each address was last seen."""
+    """The switch's ports, its cuts and delays, and the port that last saw each MAC address."""
 
     ports: set[str] = field(default_factory=set)
     cut_from: set[str] = field(default_factory=set)
-    """Of these ports nothing comes in: others do not hear the guest."""
+    """Ports whose guests cannot send: all frames from these ports are dropped."""
     cut_to: set[str] = field(default_factory=set)
-    """To these ports nothing goes out: the guest does not hear others."""
+    """Ports whose guests cannot receive: all frames to these ports are dropped."""
     cut_pairs: set[tuple[str, str]] = field(default_factory=set)
-    """Nothing goes from the first to the second."""
+    """The (source, target) pairs whose frames are dropped."""
     delays_s: dict[tuple[str, str], float] = field(default_factory=dict)
-    """From the first to the second later by this."""
+    """Added latency by (source, target)."""
     counts: dict[tuple[str, str], Count] = field(default_factory=dict)
-    """Of each pair; dropped: what met a cut, or a full queue."""
+    """Counters by (source, target). `dropped` counts frames lost to a cut or a full queue."""
     _seen_at: dict[bytes, str] = field(default_factory=dict)
 
     def add(self, port: str) -> None:
-        """A port; its cuts stay when the guest there is started again."""
+        """Add a port. Its cuts persist when its guest restarts."""
         self.ports.add(port)
 
     def forward(self, source: str, frame: bytes) -> list[tuple[str, float]]:
-        """The ports where the frame goes out, and by how much later."""
+        """Return (port, delay in seconds) for each port that must receive the frame."""
         if len(frame) < HEADER_BYTES:
             return []
         self._seen_at[frame[ADDRESS_BYTES : 2 * ADDRESS_BYTES]] = source
@@ -78,5 +78,5 @@ class Fabric:
         return self.counts.setdefault((source, target), Count())
 
     def report(self) -> list[tuple[str, str, dict[str, int]]]:
-        """All counts, as JSON can carry them."""
+        """Return all counters in a form that JSON can encode."""
         return [(*pair, asdict(count)) for pair, count in sorted(self.counts.items())]

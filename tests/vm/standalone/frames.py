@@ -1,4 +1,4 @@
-"""Messages on a byte stream between the lab and the agent in a guest: a length, then JSON.
+"""Message framing between the lab and a guest's agent: a 4-byte length, followed by JSON.
 
 >>> reader = Reader()
 >>> list(reader.feed(pack({"id": 1})))
@@ -11,19 +11,18 @@ from collections.abc import Iterator
 from typing import Any
 
 FRAME_MAX_BYTES = 4 << 20
-"""A longer message is refused, by the sender and by the reader."""
+"""Both the sender and the reader refuse longer messages."""
 CHUNK_MAX_BYTES = 1 << 20
-"""Longest piece of a file in one message; a third more as base64."""
+"""The most file data in one message. Base64 makes it a third larger."""
 
 Message = dict[str, Any]
 
 
 class FrameError(ValueError):
-    """This stream does not carry messages (any more)."""
+    """A message is too long or malformed."""
 
 
 def pack(message: Message) -> bytes:
-    """The message as it goes on the stream."""
     body = json.dumps(message, separators=(",", ":")).encode()
     if len(body) > FRAME_MAX_BYTES:
         raise FrameError(f"a message of {len(body)} bytes is too long")
@@ -31,13 +30,13 @@ def pack(message: Message) -> bytes:
 
 
 class Reader:
-    """Cuts a stream into messages; holds at most one unfinished message."""
+    """Parser that splits a byte stream into messages, and buffers at most one partial message."""
 
     def __init__(self) -> None:
         self._data = bytearray()
 
     def feed(self, data: bytes) -> Iterator[Message]:
-        """The messages that these bytes complete."""
+        """Yield the messages that `data` completes."""
         self._data += data
         while len(self._data) >= 4:
             size = int.from_bytes(self._data[:4], "big")
@@ -61,7 +60,7 @@ def _parsed(body: bytes) -> Message:
 
 
 def text_of(data: bytes) -> str:
-    """Bytes as JSON can carry them."""
+    """Encode bytes as base64, so that they fit into JSON."""
     return base64.b64encode(data).decode()
 
 

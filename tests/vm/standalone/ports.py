@@ -1,4 +1,4 @@
-"""A guest's serial ports, by name; there is no udev in a guest that would make links."""
+"""Lookup of a guest's serial ports by name, without relying on udev's links."""
 
 import errno
 import fcntl
@@ -12,7 +12,7 @@ UML_LINES = {"lab.agent": 0, "lab.fence": 1}
 
 
 def open_port(name: str) -> int:
-    """The port of this name; EBUSY while another process has it."""
+    """Open the named port. Raise OSError (EBUSY) if another process has it open."""
     if os.path.exists("/sys/block/ubda"):
         return _open_line(UML_LINES[name])
     for entry in PORTS.iterdir():
@@ -22,7 +22,7 @@ def open_port(name: str) -> int:
 
 
 def _open_line(number: int) -> int:
-    """User-Mode Linux has terminals in place of virtio's ports."""
+    """Open a serial terminal exclusively. User-Mode Linux has these instead of virtio ports."""
     line = os.open(f"/dev/ttyS{number}", os.O_RDWR | os.O_NOCTTY)
     try:
         fcntl.flock(line, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,8 +1,8 @@
-"""The process of the Ethernet switch between the guests: one unix datagram socket a port.
+"""The Ethernet switch between the guests, with one Unix datagram socket per port.
 
-Run as `python -I -S switch.py FD`, where FD is a stream socket to the lab, for its orders; the
-process ends when that does. It is a process of its own so that a test that computes does not
-delay the cluster's messages.
+Run it as `python -I -S switch.py FD`. FD is a stream socket that carries the lab's commands, and
+the switch exits when that socket closes. The switch is a separate process so that a CPU-bound test
+does not delay the cluster's messages.
 """
 
 import heapq
@@ -24,12 +24,12 @@ from tests.vm.standalone.frames import Message, Reader, pack
 
 FRAME_MAX_BYTES = 1 << 16
 QUEUE_MAX = 512
-"""Frames that wait for a guest which does not take them; the next is dropped."""
+"""The most frames queued for a guest that is not receiving. Further frames are dropped."""
 BATCH = 64
 
 
 class Port:
-    """One guest's end: what it sends, what waits to be taken by it."""
+    """The socket to one guest, and the queue of frames that wait for that guest."""
 
     def __init__(self, name: str, ours: str, guests: str) -> None:
         self.name = name
@@ -42,21 +42,21 @@ class Port:
         self.socket.bind(ours)
 
     def receive(self) -> bytes | None:
-        """A frame that the guest sent."""
+        """Return the next frame from the guest, or None if there is none."""
         try:
             return self.socket.recv(FRAME_MAX_BYTES)
         except OSError:
             return None
 
     def send(self, frame: bytes) -> bool:
-        """Hand it over or keep it; whether it was not dropped."""
+        """Send or queue the frame. Return False if it was dropped."""
         if len(self.queue) >= QUEUE_MAX:
             return False
         self.queue.append(frame)
         return self.flush()
 
     def flush(self) -> bool:
-        """Hand over what waits, as far as the guest takes it; False: the guest is not there."""
+        """Send as many queued frames as the guest accepts. Return False if the guest is absent."""
         try:
             if not self._connected:
                 self.socket.connect(self._guests)
@@ -73,7 +73,7 @@ class Port:
 
 
 class Switch:
-    """Forwards frames, carries out orders."""
+    """The event loop that forwards frames and executes the lab's commands."""
 
     def __init__(self, orders: socket.socket) -> None:
         self._orders = orders
@@ -125,13 +125,13 @@ class Switch:
             self._hand_over(source, target, frame, 0.0)
 
     def _watch(self, port: Port) -> None:
-        """Wake up when the guest takes more only while something waits for it."""
+        """Wait for the port to become writable only while it has queued frames."""
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if port.queue else 0)
         key = self._selector.get_key(port.socket)
         if key.events != events:
             self._selector.modify(port.socket, events, key.data)
 
-    # --- orders ------------------------------------------------------------------------------
+    # --- commands from the lab ---------------------------------------------------------------
 
     def _take_orders(self, _events: int) -> None:
         data = self._orders.recv(1 << 16)
@@ -158,7 +158,7 @@ class Switch:
         return {}
 
     def _plug(self, name: str, ours: str, guests: str) -> None:
-        """A guest is about to be switched on: its old connection is of no use."""
+        """Create the port for a guest that is about to boot, replacing any old connection."""
         old = self._ports.pop(name, None)
         if old is not None:
             self._selector.unregister(old.socket)
