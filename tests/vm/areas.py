@@ -1,11 +1,11 @@
-"""The areas of `make vm AREA=...`, and the test of each that `make vm-core` runs."""
+"""The areas of `make vm AREA=...`, and the one test per area that `make vm-core` runs."""
 
 import re
 from typing import NamedTuple
 
 
 class Area(NamedTuple):
-    files: str  # without `test_` and `.py`
+    files: str  # space-separated file names, without `test_` and `.py`
     core: str
 
 
@@ -73,7 +73,7 @@ CORE = {area.core for area in AREAS.values()}
 
 
 def is_core(item, *, any_kernel):
-    """any_kernel: the run has chosen a kernel, which takes the place of the one named here."""
+    """Whether `make vm-core` runs this test. `any_kernel` ignores the kernel in the test's ID."""
     if not any_kernel:
         return name_of(item) in CORE
     return _without_kernel(name_of(item)) in map(_without_kernel, CORE)
@@ -84,5 +84,5 @@ def _without_kernel(name):
 
 
 def name_of(item):
-    """Its node id within the tier, without the group that xdist appends."""
+    """Return the test's ID relative to `tests/vm`, without the group that xdist appends."""
     return f"{item.path.name}::{item.name}"

@@ -1,7 +1,7 @@
-"""Fixtures of the vm tier: a lab a module, mended before every test, for each kernel.
+"""Fixtures of the VM tests: one lab per module and kernel, repaired before every test.
 
-A module says what it needs by a dictionary of Lab's arguments, `LAB = {"nodes": 3, ...}`. The
-environment variable MDCLUSTER_VM_KERNEL picks the kernels (`6.12`, `6.1,6.12`); all by default.
+A module declares the arguments of its `Lab` in a dictionary, `LAB = {"nodes": 3, ...}`. The
+environment variable `MDCLUSTER_VM_KERNEL` picks the kernels (`6.12`, `6.1,6.12`; default: all).
 """
 
 import os
@@ -35,11 +35,11 @@ for p in /proc/[0-9]*/task/*; do
     grep -qs "State:.D" $p/status && echo "waits: $(cat $p/comm)" && cat $p/stack
 done; true
 """
-"""What md shows on a guest, and where in the kernel somebody waits."""
+"""A script that prints md's sysfs state and the kernel stacks of blocked tasks."""
 LOG_LINES = 80
 SEED = os.environ.get("MDCLUSTER_VM_SEED", "") or str(random.randrange(1 << 32))
 ROUNDS = int(os.environ.get("MDCLUSTER_VM_ROUNDS", "0"))
-"""Of every proof, on every kernel; 0: one, on the kernels that its mark names."""
+"""How often each proof runs on each kernel. With 0, it runs once on the kernels of its mark."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -72,8 +72,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(
     config: pytest.Config, items: list[pytest.Item]
 ) -> Iterator[None]:
-    """All tests here are of the vm tier; without QEMU they cannot run."""
-    items.sort(key=_round)  # a long run that is ended early has whole rounds behind it
+    """Select and mark the VM tests, and skip them if QEMU is missing."""
+    items.sort(key=_round)  # An interrupted soak has then completed whole rounds.
     if not ROUNDS and not CHOSEN:
         items[:] = [item for item in items if not _left_out(item)]
     proofs = [item for item in items if "proof" in getattr(item, "fixturenames", ())]
@@ -94,11 +94,11 @@ def pytest_collection_modifyitems(
         items[:] = [item for item in items if AREA_OF.get(item.path.name) in WANTED_AREAS]
     if results := config.pluginmanager.get_plugin("vm-results"):
         items[:] = results.select(items)
-    yield  # by now -m may look at the marks
+    yield  # pytest evaluates `-m` after this point, so it sees the new marks.
 
 
 def _mark_if_small(item: pytest.Item) -> None:
-    """Tests of one guest; those that share it stay in one process."""
+    """Mark single-guest tests, and keep the tests that share a guest in one xdist worker."""
     if isinstance(item, pytest.Function) and getattr(item.module, "LAB", {}).get("nodes") == 1:
         group = f"{item.path.stem}-{item.callspec.params['kernel']}"
         item.add_marker(pytest.mark.small)
@@ -122,7 +122,7 @@ def _left_out(item: pytest.Item) -> bool:
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
-    """A failure shows the consoles, the requests to the fence device, and the daemons' logs."""
+    """Add the consoles, fence requests and daemon logs to the report of a failed test."""
     outcome: pytest.CallInfo[None]
     outcome = yield  # type: ignore[assignment]
     report = outcome.get_result()  # type: ignore[attr-defined]
@@ -150,7 +150,7 @@ def _md_state(guest: Guest) -> str:
 
 @pytest.fixture(scope="module", params=KERNELS)
 def kernel(request: pytest.FixtureRequest) -> str:
-    """The series of the kernel that the guests boot."""
+    """The kernel series that the guests boot, such as "6.12"."""
     series: str = request.param
     return series
 
@@ -164,31 +164,31 @@ def booted_lab(request: pytest.FixtureRequest, kernel: str) -> Iterator[Lab]:
 
 @pytest.fixture
 def lab(booted_lab: Lab) -> Lab:
-    """The module's lab with all that an earlier test broke mended: everybody runs, all works."""
+    """The module's lab, with all guests running and all faults of earlier tests removed."""
     try:
         booted_lab.mend()
-    except LabError:  # one guest still had another's power cut
+    except LabError:  # A leftover fence request has powered a guest off.
         booted_lab.reset()
     return booted_lab
 
 
 @pytest.fixture
 def round_(request: pytest.FixtureRequest) -> int:
-    """The number of this round of a proof."""
+    """The index of the current repetition of a proof."""
     number: int = getattr(request, "param", 0)
     return number
 
 
 @pytest.fixture(scope="module")
 def proofs(request: pytest.FixtureRequest, booted_lab: Lab) -> Proof:
-    """The module's cluster, as the last test left it; CLUSTER: VmCluster's arguments."""
+    """The module's shared `Proof`. The module's `CLUSTER` holds the arguments of `VmCluster`."""
     cluster = VmCluster(booted_lab, **getattr(request.module, "CLUSTER", {}))
     return Proof(booted_lab, cluster, random.Random(SEED))
 
 
 @pytest.fixture
 def proof(lab: Lab, proofs: Proof, request: pytest.FixtureRequest, round_: int) -> Proof:
-    """The cluster with its array in sync; what is random depends on the seed and the test."""
+    """A healthy cluster, seeded from `SEED` and the test's name. A new array may still resync."""
     proofs.rng = random.Random(f"{SEED} {request.node.name}")
     proofs.ready()
     return proofs
@@ -196,7 +196,7 @@ def proof(lab: Lab, proofs: Proof, request: pytest.FixtureRequest, round_: int) 
 
 @pytest.fixture
 def hosts(lab: Lab) -> Iterator[Hosts]:
-    """New hosts with a running cluster; LAB comes from `installed.lab_with`."""
+    """Newly installed hosts with a running cluster. Build `LAB` with `installed.lab_with`."""
     if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
         lab.reset()
     made = Hosts(lab)

@@ -1,4 +1,4 @@
-"""A pytest plugin that records which guest tests passed on which code, and leaves those out."""
+"""A pytest plugin that records VM test results, and omits tests that passed on the same code."""
 
 import ast
 import hashlib
@@ -19,7 +19,7 @@ PASSED, OUTDATED, FAILED, NOT_RUN = STATES = ("passed", "on other code", "failed
 
 
 def meaning(path):
-    """The contents of a file. For Python, comments, docstrings and layout do not count."""
+    """Return the bytes to hash for a file. For Python, omit comments, docstrings and layout."""
     if path.suffix != ".py":
         return path.read_bytes()
     tree = ast.parse(path.read_bytes())
@@ -35,7 +35,7 @@ def _is_docstring(node):
 
 @cache
 def digest(root, *places):
-    """Of these files and folders of the checkout."""
+    """Return a hash of the files and folders `places`, which are relative to `root`."""
     paths = (path for place in places for path in (root / place, *(root / place).rglob("*")))
     hashed = hashlib.sha256()
     for path in sorted(paths):
@@ -52,7 +52,7 @@ def recipes_digest(root):
 
 
 class Results:
-    """The file has a JSON line for each test that has ended. The last line of a test counts."""
+    """The results file, with one JSON line per finished test. A test's latest line counts."""
 
     def __init__(self, path, root, *, machine, again):
         self._path, self._root, self._machine, self._again = path, root, machine, again
@@ -69,7 +69,7 @@ class Results:
     def _states(self):
         last = {}
         for text in self._path.read_text().splitlines() if self._path.exists() else ():
-            with suppress(ValueError):  # an interruption has cut the line short
+            with suppress(ValueError):  # An interrupted run can leave a truncated line.
                 line = json.loads(text)
                 last[line["machine"], line["test"]] = line
         return {
@@ -78,7 +78,7 @@ class Results:
         }
 
     def select(self, items):
-        """The tests that still have to run. The code is read now, before any guest uses it."""
+        """Return the tests that still have to run. Hash the code now, before any guest uses it."""
         self._wanted = {name_of(item): self._code(item) for item in items}
         states = self._states()
         return [item for item in items if self._again or states[name_of(item)] != PASSED]
@@ -88,7 +88,8 @@ class Results:
         report = yield
         reports = self._reports[name_of(item)]
         reports.append(report)
-        ended = len(reports) == 3 or any(one.failed for one in reports)  # not interrupted
+        # An interrupted test lacks its report for the call phase.
+        ended = len(reports) == 3 or any(one.failed for one in reports)
         if report.when == "teardown" and ended and not any(one.skipped for one in reports):
             self._append(name_of(item), reports)
         return report
@@ -104,7 +105,7 @@ class Results:
             "took_s": {report.when: round(report.duration) for report in reports},
         }
         with self._path.open("a") as file:
-            file.write(f"\n{json.dumps(line)}")  # the newline first ends a line that was cut short
+            file.write(f"\n{json.dumps(line)}")  # The newline terminates any truncated line.
 
     def pytest_sessionfinish(self, session, exitstatus):
         if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
@@ -114,7 +115,7 @@ class Results:
         counts = defaultdict(Counter)
         for name, state in self._states().items():
             counts[AREA_OF[name.partition("::")[0]]][state] += 1
-        if counts:  # xdist's controller has collected nothing
+        if counts:  # This is empty in xdist's controller, which collects no tests.
             terminalreporter.section(f"{self._machine} results in {self._path}")
             rows = [(area, *(found[s] for s in STATES)) for area, found in sorted(counts.items())]
             for area, *cells in [("area", *STATES), *rows]:

@@ -7,8 +7,8 @@ LAB_ITSELF = ("test_lab.py", "test_teardown.py")
 
 
 def draw(items, seed):
-    """Always a two-guest proof. Then one of the other proofs or, to save time in every second run,
-    one test of the lab itself."""
+    """Pick one two-guest proof, and one more test. The second is another proof or, to save time in
+    half of the runs, a test of the lab itself."""
     two_guests, proofs, lab = [], [], []
     for item in sorted(items, key=lambda item: item.nodeid):
         if item.path.name == TWO_GUESTS:

@@ -1,4 +1,4 @@
-"""pytest inside a guest, its progress shown while it runs."""
+"""Runner for pytest inside a guest, with live output."""
 
 import shlex
 import time
@@ -13,7 +13,7 @@ LOOK_S = 2.0
 def run_inside(
     guest: Guest, capsys: pytest.CaptureFixture[str], *arguments: str, limit_s: float, env=None
 ) -> str:
-    """What it prints, which is also shown line by line; the test fails if it does, or is late."""
+    """Run pytest in the guest, and echo and return its output. Fail if it fails or times out."""
     words = ["python", "-m", "pytest", "-v", "-p", "no:cacheprovider", *arguments]
     process = guest.spawn("suite", f"exec {shlex.join(words)}", env=env)
     shown, end_s = 0, time.monotonic() + limit_s
@@ -29,7 +29,7 @@ def run_inside(
     output = process.output()
     if rc is None:
         where = guest.run("head -n 5 /proc/[0-9]*/task/*/stack | grep -B1 -A4 md_", check=False)
-        guest.power_cut()  # what hangs in md cannot be ended
+        guest.power_cut()  # A process that hangs in md cannot be killed.
         pytest.fail(f"not done after {limit_s:.0f} s\n{output}\n{where.out}")
     if rc != 0:
         pytest.fail(f"pytest in {guest.name} ended with {rc}:\n{output}")

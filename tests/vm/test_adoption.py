@@ -1,4 +1,4 @@
-"""Real mdadm and real md on both sides: an array taken into the cluster, and given back."""
+"""Adoption and release of an array, checked with stock mdadm and the kernel's md."""
 
 import re
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ def active(node: Guest) -> bool:
 
 
 def mdstat_arrays(node: Guest) -> list[str]:
-    """All arrays that the kernel knows, inactive ones as well."""
+    """Return all arrays in `/proc/mdstat`, including inactive arrays."""
     return re.findall(r"^md\S+", node.read_text("/proc/mdstat"), re.MULTILINE)
 
 
@@ -35,7 +35,6 @@ def stop_native(node: Guest) -> None:
 
 @contextmanager
 def cluster_of_one(lab: Lab) -> Iterator[None]:
-    """Its daemon runs, with the kernel's md."""
     cluster = VmCluster(lab)
     name = cluster.start_all()
     try:
@@ -45,7 +44,7 @@ def cluster_of_one(lab: Lab) -> Iterator[None]:
 
 
 def native_array(node: Guest) -> str:
-    """A mirror of stock mdadm, full of noise, stopped; the checksum of its contents."""
+    """Create a plain mdadm mirror with random data, stop it, and return the data's checksum."""
     node.run(
         "mdadm --create /dev/md/data --run --level=1 --raid-devices=2 --bitmap=internal "
         f"--homehost=stock --name=data {NAMED}"
@@ -62,7 +61,7 @@ def checksum(node: Guest) -> str:
 
 
 def attempts(node: Guest) -> int:
-    """How often the kernel was asked to take a member that it refused."""
+    """Return how often the kernel has refused to import a member."""
     return node.run("dmesg").out.count("not importing")
 
 
@@ -72,16 +71,16 @@ def test_there_and_back(lab: Lab) -> None:
     with cluster_of_one(lab):
         assert "has been started with 2 drives" in mdcadm(node, f"--adopt {NAMED}")
         node.run("udevadm settle --timeout=60")
-        assert mdstat_arrays(node) == ["md_data"]  # udev looked at each close, and took nothing
+        assert mdstat_arrays(node) == ["md_data"]  # udev probed the disks, but assembled nothing.
         assert checksum(node) == contents
         assert "State : clean" in mdcadm(node, "--detail /dev/md/data")
-        mdcadm(node, "--stop /dev/md/data")  # while it runs its members are busy anyway
+        mdcadm(node, "--stop /dev/md/data")  # Members in use would be refused as busy anyway.
         refused_by_stock_tools(node)
         mdcadm(node, "--release /dev/md/data")
-        stop_native(node)  # udev may have started it: it is a plain array again
+        stop_native(node)  # The array is plain again, so udev may have started it.
         equal_and_clean(node, contents)
 
-        # In use by the kernel it cannot be taken in; stopped it can, with the events it has by now.
+        # A running array cannot be adopted. A stopped array can, even with a higher event count.
         assert "busy" in mdcadm(node, f"--adopt {NAMED}", check=False)
         node.run("dd if=/dev/zero of=/dev/md/data bs=1M count=1 oflag=direct conv=fsync")
         contents = checksum(node)
@@ -94,14 +93,14 @@ def test_there_and_back(lab: Lab) -> None:
 
 
 def refused_by_stock_tools(node: Guest) -> None:
-    """Printed, but not started: by mdadm, by the kernel, by udev."""
+    """Assert that mdadm can examine the members, but neither mdadm nor udev can start the array."""
     assert "State : clean" in node.run("mdadm --examine /dev/mapper/d1").out
     before = attempts(node)
     for command in (
         f"mdadm --assemble --run /dev/md/data {NAMED}",
         "mdadm --incremental --run /dev/mapper/d1",
     ):
-        node.run(command, check=False)  # mdadm may say "started with 0 drives (out of 2)", and 0
+        node.run(command, check=False)  # mdadm may exit with 0 and say "started with 0 drives".
         assert not active(node)
     node.run(TRIGGER)
     assert attempts(node) > before
@@ -109,7 +108,7 @@ def refused_by_stock_tools(node: Guest) -> None:
 
 
 def equal_and_clean(node: Guest, contents: str) -> None:
-    """Assembled by stock mdadm: the contents are these, and the legs are the same."""
+    """Assemble with stock mdadm, and assert the checksum `contents` and equal mirrors."""
     node.run(f"mdadm --assemble /dev/md/data {NAMED}")
     assert checksum(node) == contents
     assert "State : clean" in node.run("mdadm --detail /dev/md/data").out
@@ -130,11 +129,11 @@ def test_the_udev_rule_keeps_members_away(lab: Lab) -> None:
         before = attempts(node)
         node.run(TRIGGER)
         assert "MDCLUSTER_MEMBER=1" in node.run("udevadm info /dev/mapper/d1").out
-        assert attempts(node) == before  # nobody has even tried
+        assert attempts(node) == before  # udev has not even tried to assemble the array.
         mdcadm(node, "--release data")
     node.run(TRIGGER)
     assert "MDCLUSTER_MEMBER" not in node.run("udevadm info /dev/mapper/d1").out
-    assert active(node)  # mdadm takes it for one of another host, and calls it data_0
+    assert active(node)  # mdadm treats the array as foreign, and names it data_0.
     stop_native(node)
     equal_and_clean(node, contents)
     stop_native(node)

@@ -35,7 +35,7 @@ def mdcadm(guest, words, **options):
 
 
 def read(guest, sector, array="data"):
-    """None if it fails."""
+    """Return the 4 KiB at `sector`, or None if the read fails."""
     dd = f"dd if=/dev/md/{array} bs=4k skip={sector // 8} count=1 iflag=direct status=none"
     done = guest.run(dd, check=False, timeout_s=LIMIT_S)
     return done.out.encode() if done.ok else None
@@ -62,7 +62,7 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(lab, cluster):
     assert cluster.detail().unreadable == ((BAD_SECTOR, 8),)
     assert_only_that_sector_fails(cluster)
 
-    # Now only poison is left. It is copied to a new member, across a restart of the writer.
+    # Remove d1, which leaves only d3's poison marker. Copy it to d2 across a writer restart.
     mdcadm(node1, f"data --fail {D1} --remove {D1}")
     mdcadm(node1, f"--zero-superblock {D2}")
     mdcadm(node1, f"data --add {D2}")
@@ -83,7 +83,7 @@ def test_a_recovery_passes_a_bad_sector_of_the_last_copy(lab, cluster):
 
 def set_size(guest, mib):
     for name in ("e1", "e2"):
-        guest.run(f"dmsetup remove broken-{name}", check=False)  # it has the old size
+        guest.run(f"dmsetup remove broken-{name}", check=False)  # This device has the old size.
         guest.disks[name].sectors = mib * 2048
         guest.disks[name].heal()
 
@@ -113,7 +113,7 @@ def test_the_array_grows_into_enlarged_disks(lab, cluster):
     assert [read(node1, sector, "big") for sector in (0, 40 * 2048)] == [OLD, NEW]
     assert cluster.members("big") == {"e1": "in_sync", "e2": "in_sync"}
 
-    # The gates still hold errors, in the new part too.
+    # The error gates must also cover the added space.
     node2.disks["e2"].fail_writes(30 * 2048)
     node2.write_direct("/dev/md/big", 40 * MIB, OLD)
     assert cluster.members("big")["e2"] == "faulty" and read(node1, 40 * 2048, "big") == OLD

@@ -1,4 +1,4 @@
-"""The first array of INSTALL.md is mounted after a reboot of all hosts, and after a drill."""
+"""The first array of `INSTALL.md` is mounted after a reboot of all hosts and a fence drill."""
 
 import json
 
@@ -23,7 +23,7 @@ def test_recipe(lab, hosts):
     hosts.wait_for(node1, MOUNTED)
     before.verify(node1)
 
-    # The lab's mesh has no keys, and its disks claim a volatile cache.
+    # Two findings are expected: the lab's mesh has no keys, and its disks report a volatile cache.
     node2.run("mdcadm --doctor --json >/tmp/doctor", check=False, timeout_s=200)
     found = json.loads(node2.read_text("/tmp/doctor"))
     assert found["examined"] == ["node1", "node2"], found

@@ -1,4 +1,4 @@
-"""What an administrator changes, typed on any host while all of them write: each kernel follows."""
+"""Administrative changes, issued on a random host while all hosts write, reach every kernel."""
 
 from tests.blocks import BLOCK_BYTES
 from tests.cluster.images import SECTOR_BYTES, differences, superblock
@@ -7,21 +7,21 @@ from tests.vm.cluster.proof import ARRAY, Proof
 from tests.vm.lab import Disk
 
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
-CLUSTER = {"settings": ""}  # at full speed: the next window is announced while one is copied
+CLUSTER = {"settings": ""}  # At full speed, the next window is suspended during the current copy.
 PATH = f"/dev/md/{ARRAY}"
 D1, D2, D3 = (f"/dev/mapper/d{number}" for number in range(1, 4))
 HALF_BYTES = 8 << 20
-"""Of the array, roughly."""
+"""Roughly half of the array's size."""
 
 
 def mdcadm(proof: Proof, words: str) -> None:
-    """On any guest, and whatever has to be copied for it."""
+    """Run `mdcadm` on a random guest, and wait until the array is in sync."""
     proof.rng.choice(proof.lab.guests).run(f"mdcadm {words}", timeout_s=LIMIT_S)
     proof.in_sync()
 
 
 def until_all_show(proof: Proof, text: str) -> None:
-    """In the kernel's own /proc/mdstat."""
+    """Wait until the array's entry in every guest's `/proc/mdstat` contains `text`."""
     shown = proof.cluster.mdstat
     proof.cluster.until(lambda: all(text in shown(n) for n in proof.names), f"all show {text}")
 
@@ -31,7 +31,7 @@ def use_first_half(proof: Proof) -> None:
 
 
 def spoil_second_half(proof: Proof) -> None:
-    """One block of d2, behind everybody's back."""
+    """Corrupt one block of d2 directly in its image file."""
     image = proof.cluster.image("d2")
     with image.open("r+b") as file:
         file.seek(superblock(image).data_offset_sectors * SECTOR_BYTES + 2 * HALF_BYTES)
@@ -43,7 +43,7 @@ def different_blocks(proof: Proof) -> int:
 
 
 def test_check_and_repair(proof: Proof) -> None:
-    """What hosts are just writing is no mismatch; a spoiled block is, until it is repaired."""
+    """Concurrent writes must not count as mismatches, but a corrupted block must."""
     proof.fresh()
     proof.in_sync()
     use_first_half(proof)

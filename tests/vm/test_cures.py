@@ -1,4 +1,4 @@
-"""The cures of TROUBLESHOOTING.md that need a host of their own; see cluster/test_cures.py."""
+"""The cures of `TROUBLESHOOTING.md` that need a whole host. See `tests/cluster/test_cures.py`."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def test_a_full_disk_a_missing_watchdog_and_a_second_path(lab):
     assert run("mdclusterd", check=False).rc == 6
     run(f"rm {STATE}/filler")
     assert run("mdclusterd", check=False).rc == 7
-    cluster.start_all()  # it loads the watchdog's driver
+    cluster.start_all()  # This also loads the missing watchdog module.
 
     run("modprobe sd_mod; modprobe scsi_debug dev_size_mb=32 vpd_use_hostno=0; udevadm settle")
     run("mdcadm -CR data -l1 -n2 --assume-clean /dev/sda /dev/mapper/d1")

@@ -42,7 +42,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     cluster.power_cut("node1")
     node.boot()
     for disk in ("d1", "d2"):
-        stop_native(node)  # udev has taken the disks below the lab's names for them
+        stop_native(node)  # udev has assembled the raw disks beneath the lab's dm devices.
         node.disks[disk].heal()
     stop_native(node)
     node.run(["mdadm", "--assemble", "--run", "/dev/md/data", *(f"/dev/mapper/{x}" for x in plain)])
@@ -55,7 +55,7 @@ def test_udev_has_assembled_the_plain_members(lab, plain):
     try:
         cluster.until(lambda: bool(cluster.events("node1", "node_fenced")), "its last boot ends")
         assert not node.run("mdcadm --detail --test data", check=False).ok
-        if "d1" not in plain:  # the cluster's array starts while the other still has its name
+        if "d1" not in plain:  # The cluster's array starts while the plain array has its name.
             cluster.until(lambda: "md_data : active" in cluster.mdstat("node1"), "it starts")
         node.run(f"mdadm --stop {native}")
         if "d1" in plain:

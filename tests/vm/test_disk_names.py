@@ -1,4 +1,4 @@
-"""Disks that are called otherwise on other hosts: what is named on one of them is what all use."""
+"""Disk paths that differ between hosts. All hosts must use the disk that the command meant."""
 
 import hashlib
 from pathlib import Path
@@ -20,7 +20,7 @@ def digest(image: Path) -> str:
 
 
 def tell_wide_names(guest: Guest) -> None:
-    """As udev does for disks that have world wide names."""
+    """Create WWN links in `/dev/disk/by-id`, as udev does for real disks."""
     links = (f"ln -s {d.path} /dev/disk/by-id/wwn-0x{name}" for name, d in guest.disks.items())
     guest.run(f"mkdir -p /dev/disk/by-id; {'; '.join(links)}")
 

@@ -1,8 +1,8 @@
 """With error gates, md acknowledges no write before a member's failure is committed.
 
 The daemon is stopped (SIGSTOP) before the member breaks, so nothing can be committed. A write that
-completes meanwhile and is missing on that member was acknowledged early, and so was a flush. The
-same faults without gates are the controls.
+completes meanwhile and is missing on that member was acknowledged early. So was any flush that
+completes. As controls, the same faults run without error gates.
 """
 
 import signal
@@ -17,15 +17,15 @@ from tests.vm.lab import Disk
 
 LAB = {"nodes": 1, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 5))}
 WATCH_S = 2.0
-"""How long held I/O is watched. Without gates, early acknowledgements follow an error at once."""
+"""How long blocked I/O is watched. Without error gates, early acknowledgements come at once."""
 
-# Blocks of the member. Failing writes do not touch, or md would merge their bad extents.
+# These are block numbers on the member. They are not adjacent, or md would merge the bad extents.
 WRITTEN = range(0, 64, 8)
 MANY = range(64, 1264, 2)
 IN_FLIGHT = range(1280, 1296, 2)
 LATE = range(1312, 1328, 2)
 CLEAN = [range(first, first + 16 * CHUNK_BLOCKS, CHUNK_BLOCKS) for first in (1536, 2048)]
-"""A block in each of 16 bitmap chunks that no other test writes to."""
+"""Two sets of blocks, each in 16 bitmap chunks that no other test writes to."""
 
 
 def bitmap_write_fails(rig, blocks=CLEAN[0]):
@@ -45,8 +45,8 @@ def flush_fails(rig):
 
 
 def read_fails_under_writes(rig):
-    """md fails the member for the read. raid1 before Linux 6.8 then completes the writes that were
-    in flight; raid10 completes those that arrived while it handled the error."""
+    """md fails the member because of the read. raid1 before Linux 6.8 then completes the writes in
+    flight. raid10 completes the writes that arrived while it handled the error."""
     rig.fault.arm((0, {}), (rig.sector(0), {"read": "first", "write": "second"}))
     rig.submit("read", WRITTEN)
     rig.cluster.until(lambda: rig.fault.in_flight()[0] > 0, "a read hangs")
@@ -128,7 +128,8 @@ def test_the_daemon_is_killed_while_it_retries_the_member(rig):
     many_writes_fail(rig)
     until_closed(rig)
     daemon = rig.cluster.daemons[rig.guest.name]
-    rig.guest.run(f"kill -CONT {daemon.pid}; sleep 2; kill -KILL {daemon.pid}")  # < path_retry_ms
+    # The daemon runs for less than `path_retry_ms`, so it dies before it can fail the member.
+    rig.guest.run(f"kill -CONT {daemon.pid}; sleep 2; kill -KILL {daemon.pid}")
     daemon.wait()
     assert_held(rig)
     rig.cluster.start()
@@ -150,7 +151,7 @@ def test_control_without_gates(rig, kernel, level, fault):
     stop_the_daemon(rig, gated=False, level=level)
     FAULTS[fault](rig)
     if (level, fault) == (1, "read") and kernel != "6.1":
-        # raid1 now waits for all writes before it fails the member, and then blocks new ones.
+        # Newer raid1 waits for all writes before it fails the member, and then blocks new writes.
         rig.cluster.until(rig.md_failed_a_member, "md fails the member")
         time.sleep(WATCH_S)
         assert rig.early() == 0

@@ -1,4 +1,4 @@
-"""ext4 on a member that takes no flushes and one whose flushes start to fail."""
+"""ext4 on a mirror in which one member needs no flushes and the other starts to fail them."""
 
 from collections.abc import Iterator
 
@@ -66,7 +66,7 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     writer = cluster.start_all()
     (follower,) = (guest for guest in lab.guests if guest.name != writer)
 
-    # Without a bitmap a follower writes no metadata: only a flush meets the error.
+    # Without a bitmap, a follower writes no metadata, so only its flushes fail.
     cluster.create("bare", "d1", "d2", options="--assume-clean --bitmap=none")
     detail = follower.run("mdcadm --detail /dev/md/bare").out
     print(detail)
@@ -79,6 +79,6 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     cluster.create("data", "d3", "d4", options="--assume-clean")
     lose_flushes(cluster, lab[writer], "data", "d3", "d4")
     lab[writer].disks["d4"].heal()
-    cluster.change(Verb.READD, "d4")  # md still holds it
+    cluster.change(Verb.READD, "d4")  # The faulty member is still attached to md.
     cluster.until(lambda: cluster.members()["d4"] == "in_sync", "d4 recovers")
     assert_identical([lab.image("d3"), lab.image("d4")])

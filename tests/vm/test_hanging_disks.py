@@ -1,5 +1,5 @@
-"""A disk that does not answer for longer than any deadline, as a dying one does until the kernel
-gives its commands up: writes to the array wait for it, as on a single host, and no node is lost.
+"""A dying disk that hangs beyond every deadline, until the kernel times its commands out.
+Writes to the array must wait for the disk, as on a single host, and no node may be fenced.
 """
 
 import pytest
@@ -11,19 +11,19 @@ from tests.vm.lab import Disk, Guest
 
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 4))}
 HANG_S = 15.0
-"""Longer than the core waits for a node that could do something and does not."""
+"""This exceeds the time that the core waits for an unresponsive node whose disks work."""
 only = pytest.mark.kernel
 
 
 def give_up(proof: Proof, disk: str, names: list[str]) -> None:
-    """On one guest after the other, as each kernel has its own timeouts."""
+    """Fail the hung writes on one guest at a time, because each kernel has its own timeouts."""
     for name in names:
         proof.a_while(HANG_S, HANG_S)
         proof.lab[name].disks[disk].give_up()
 
 
 def is_faulty(guest: Guest) -> bool:
-    """Whether its md has ended the use of a member."""
+    """Whether md on this guest has marked a member faulty."""
     return "faulty" in guest.run(f"cat /sys/block/md_{ARRAY}/md/dev-*/state").out
 
 
@@ -42,10 +42,10 @@ def assert_all_live(proof: Proof) -> None:
     ],
 )
 def test_its_writes_fail_at_last(proof: Proof, when: str) -> None:
-    """Somewhere sooner than elsewhere: the member goes, each node waits for its own writes.
+    """The hung writes fail on one node first. Each other node waits for its own writes.
 
-    Nobody reads: for a moment that could be out of date (KERNEL.md, limit 1). Not for longer:
-    all end their use of the disk when one does, though it hangs there still.
+    The load does not read, because reads could briefly be stale (`KERNEL.md`, limit 1). That time
+    is short: all nodes drop the disk as soon as one node does, even where it still hangs.
     """
     cluster = proof.cluster
     if when == "in sync":

@@ -28,7 +28,7 @@ def test_a_slow_member_and_a_lost_last_copy(lab):
 
     one.run(f"mdcadm --create /dev/md/data --run -l1 -n2 --assume-clean /dev/mapper/d1 {path}")
     cluster.until_running("data", "node1", "node2")
-    time.sleep(5)  # Each node takes a sample a second, and nothing shows that it has a past.
+    time.sleep(5)  # Let the nodes collect a latency baseline. No status shows when they have it.
     one.disks["d1"].delay(reads_ms=300, writes_ms=300)
     until_why_says(f"not on {other.name}, so the path is slow")
     other.disks["d1"].delay(reads_ms=300, writes_ms=300)

@@ -1,4 +1,4 @@
-"""The kernel driver on stock kernels: what stands in tests/vm/guest runs in a guest of each."""
+"""The kernel driver on stock kernels. Each test runs a suite of `tests/vm/guest` in a guest."""
 
 import pytest
 
@@ -47,5 +47,5 @@ def test_the_whole_port_without_gates(lab, capsys):
 
 @pytest.mark.long
 def test_what_this_kernel_does(lab: Lab, capsys: pytest.CaptureFixture[str]) -> None:
-    """Figures are printed, the assertions are those of docs/reference/KERNEL.md."""
+    """Print the figures of `docs/reference/KERNEL.md`, and check the behaviour that it states."""
     run_inside(lab["node1"], capsys, "-s", "tests/vm/guest/test_open_questions.py", limit_s=1800)

@@ -1,4 +1,4 @@
-"""The lab itself: what the other tests of this tier build on really does what it says."""
+"""Tests of the lab itself: its guests, network, disks and fence device."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -27,13 +27,13 @@ FENCE = "python -I tests/vm/fence_lab"
 
 
 def fence(lab: Lab, by: str, **options: str) -> Result:
-    """What the fence agent says to these options."""
+    """Run the fence agent on the guest `by`, with these options on its stdin."""
     lines = "".join(f"{key}={value}\n" for key, value in options.items())
     return lab[by].run(FENCE, stdin=lines.encode(), check=False)
 
 
 def reached(lab: Lab, source: str, target: str) -> bool:
-    """Whether a ping goes there and its answer comes back."""
+    """Whether `source` can ping `target`."""
     return lab[source].run(f"ping -c 1 -W 1 {target}", check=False).ok
 
 

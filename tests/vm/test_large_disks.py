@@ -1,5 +1,5 @@
-"""Disks as large as real ones (and nearly all holes): sectors beyond 32 bits, bitmaps of several
-pages, chunks of the bitmap that are larger than any window, as by default."""
+"""Sparse 5 TiB disks, which need sector numbers beyond 32 bits and bitmaps of several pages.
+The default bitmap chunks are also larger than any resync window."""
 
 import os
 
@@ -20,7 +20,7 @@ only = pytest.mark.kernel
 
 
 def on_disk(lab: Lab, disk: str, at_bytes: int, new: bytes = b"") -> bytes:
-    """This member's copy of a block of the array, after `new` was written there alone."""
+    """Write `new`, if given, to this member alone, and return the member's copy of the block."""
     at_bytes += superblock(lab.image(disk)).data_offset_sectors * SECTOR_BYTES
     with lab.image(disk).open("r+b") as file:
         os.pwrite(file.fileno(), new, at_bytes)
@@ -31,14 +31,14 @@ def on_disk(lab: Lab, disk: str, at_bytes: int, new: bytes = b"") -> bytes:
     "level", [pytest.param(1, marks=only("6.12")), pytest.param(10, marks=only("6.1"))]
 )
 def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> None:
-    """For a member that is added again, and for a host that dies."""
+    """This must hold both for a re-added member and for the resync after a host crash."""
     lab.reset()
-    cluster = VmCluster(lab, "[resync]\nrepair_after_crash = false\n")  # it would read it all
+    cluster = VmCluster(lab, "[resync]\nrepair_after_crash = false\n")  # A repair reads all 5 TiB.
     writer = cluster.start_all()
     one, other = (guest for guest in lab.guests if guest.name != writer)
     cluster.create("data", "d1", "d2", level=level, options="--assume-clean")
     last_bytes = cluster.detail().array_sectors * SECTOR_BYTES - BLOCK_BYTES
-    places = (TIB, last_bytes - CHUNK_BYTES)  # md leaps from the second one to its end
+    places = (TIB, last_bytes - CHUNK_BYTES)  # md skips from the second offset to the array's end.
     spoiled = on_disk(lab, "d2", ELSEWHERE, b"s" * BLOCK_BYTES)
 
     cluster.change(Verb.FAIL, "d2")
@@ -49,7 +49,8 @@ def test_what_the_bitmaps_mark_is_copied_and_no_more(lab: Lab, level: int) -> No
     cluster.until_in_sync()
     assert {on_disk(lab, "d2", at) for at in places} == {b"1" * BLOCK_BYTES}
 
-    one.write_text("/sys/block/md_data/md/bitmap/time_base", "600")  # its bits stay until it dies
+    # Delay the clearing of bits, so that they are still set at the power cut.
+    one.write_text("/sys/block/md_data/md/bitmap/time_base", "600")
     for at in places:
         one.write_direct(PATH, at, b"2" * BLOCK_BYTES)
         on_disk(lab, "d2", at, spoiled)

@@ -1,4 +1,4 @@
-"""On the kernel's md: an overwritten member, and a writer that does not run the array."""
+"""The kernel driver with an overwritten member, and with a writer that does not run the array."""
 
 import pytest
 

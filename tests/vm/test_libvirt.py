@@ -1,4 +1,4 @@
-"""The recipes of docs/recipes/LIBVIRT.md, with a nested guest that has no operating system."""
+"""The recipes of `docs/recipes/LIBVIRT.md`, with a nested guest that has no operating system."""
 
 import struct
 
@@ -16,7 +16,7 @@ NO_SSH = """
 printf 'auth_tcp = "none"\\nhost_uuid_source = "machine-id"\\n' >>/etc/libvirt/libvirtd.conf
 systemctl stop 'libvirtd*'; systemctl enable --now libvirtd-tcp.socket libvirtd.socket
 """
-MBR = struct.pack("<446x4xB3xII48xH3584x", 0x8E, 2048, 32768, 0xAA55)  # a partition of 16 MiB
+MBR = struct.pack("<446x4xB3xII48xH3584x", 0x8E, 2048, 32768, 0xAA55)  # one 16 MiB LVM partition
 GUEST_INSTALLS_LVM = """
 partx -u /dev/md/vm1; udevadm settle
 vgcreate -q guest /dev/md_vm1p1; lvcreate -q -n root -L 8M guest; vgchange -an guest
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.kernel("6.12")
 
 
 def guest_io(host, verb, number):
-    """The nested guest's QEMU writes or checks a MiB of its own for each number."""
+    """Make the nested guest's QEMU write or read a MiB, with offset and pattern from `number`."""
     request = f"{verb} -P {number} {20 + number}M 1M"
     for command in (request, "flush"):
         shell(host, f"""virsh qemu-monitor-command --hmp vm1 'qemu-io {DISK} "{command}"'""")
@@ -74,7 +74,7 @@ def test_recipe(lab, hosts):
     guest_io(node2, "write", 2)
     assert "active on node2" in shell(node1, "virsh start vm1", 1)
 
-    # The target prepares, but the source finds nobody at that port.
+    # This migration fails after the target has prepared, because nothing listens on the port.
     nowhere = "--migrateuri tcp://127.0.0.1:49152"
     shell(node2, f"virsh migrate --live vm1 qemu+tcp://node1/system {nowhere}", 1)
     until_only_on(hosts, node2)

@@ -1,4 +1,4 @@
-"""What PREEMPT AND ABORT does to the survivor's own session on Linux's iSCSI target."""
+"""The effect of PREEMPT AND ABORT on the survivor's own session with Linux's iSCSI target."""
 
 import time
 
@@ -17,7 +17,7 @@ WAITERS = "for p in /proc/[0-9]*; do grep -qs 'State:.D' $p/status && cat $p/sta
 
 @pytest.mark.parametrize("nopin_s", [5, 0])
 def test_an_abort_blocks_the_session_until_the_target_drops_the_victim(lab, nopin_s):
-    """The victim is cut off while the box works on its write."""
+    """The victim is cut off while the target is still processing the victim's write."""
     cluster, (survivor, victim) = Sites(lab), lab.guests
     lab.each(cluster.export)
     survivor.run(f"echo {nopin_s} >{ACL}/nopin_timeout; echo 5 >{ACL}/nopin_response_timeout")

@@ -28,7 +28,7 @@ def on_disk(lab, disk, mib):
 
 
 def node_bits(lab, disk):
-    """The 31 bits of each of md-cluster's four bitmaps."""
+    """Return the 31 bits of each of md-cluster's four bitmaps, one integer per bitmap."""
     with lab.image(disk).open("rb") as file:
         raw = file.read(6 * 4096)
     starts = range(8192 + 256, len(raw), 4096)
@@ -41,7 +41,7 @@ def write(guest, array):
 
 
 def run_md_cluster_and_crash(lab, cluster):
-    """Each host dies with a write that has reached d1 but not d2."""
+    """Cut each host's power while one of its writes has reached d1 but not d2."""
     md_cluster.start_stack(lab)
     md_cluster.create(lab, "data", CRASHED, OPTIONS)
     md_cluster.create(lab, "0", STOPPED, OPTIONS)

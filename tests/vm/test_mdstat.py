@@ -1,4 +1,4 @@
-"""/proc/mdstat of a guest: true of the cluster with the daemon, the kernel's own without."""
+"""`/proc/mdstat` shows the cluster's view while the daemon runs, and the kernel's otherwise."""
 
 import re
 
@@ -14,7 +14,7 @@ CLUSTER = {"settings": f'{SLOW_RESYNC}[mdstat]\nbind = "/proc/mdstat"\n'}
 
 
 def shown(guest: Guest) -> dict[str, str]:
-    """The arrays in the file, each with its lines."""
+    """Return the entries of the guest's `/proc/mdstat` by array name."""
     text = guest.read_text("/proc/mdstat")
     found = re.findall(r"^(md\w+) : .*\n(?: .*\n|\n)*", text, re.MULTILINE)
     parts = re.split(r"^(?=md\w+ : )", text, flags=re.MULTILINE)[1:]
@@ -28,7 +28,7 @@ def is_the_kernels(guest: Guest) -> bool:
 
 def test_programs_that_know_nothing_of_clusters(proof: Proof) -> None:
     cluster = proof.cluster
-    proof.lab.fence.mood = Mood.FAILS  # its host is to live
+    proof.lab.fence.mood = Mood.FAILS  # The host must stay up while its daemon is dead.
     follower = next(name for name in proof.names if name != cluster.writer())
     guest = proof.lab[follower]
     guest.run("mdadm --create /dev/md0 -e 1.2 --run -l1 -n2 /dev/mapper/d3 missing")

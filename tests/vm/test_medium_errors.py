@@ -1,4 +1,4 @@
-"""Each half of a mirror has a medium error, as SCSI reports it, that no write repairs."""
+"""A mirror whose members each have a SCSI medium error that no write repairs."""
 
 import pytest
 
@@ -23,7 +23,7 @@ for disk in {SCSI}/adapter*/host*/*/*/block/*; do
 done
 dmsetup mknodes
 """
-"""The two LUNs fail at the same block, so the second member begins 4 MiB later."""
+"""Both LUNs fail at the same block. d2 starts 4 MiB into its LUN, so the members' errors differ."""
 SUM = "dd if=/dev/md/data bs=1M iflag=direct status=none | md5sum"
 
 
@@ -75,7 +75,7 @@ def test_a_repair_and_a_replacement_lose_neither_sector(cluster, level):
 
 @pytest.mark.parametrize("level", [1, 10])
 def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, level):
-    """A spare in its place would lack the mirror's bad sector."""
+    """A spare could not replace the member, because the mirror has a bad sector too."""
     guest, before = filled(cluster, level)
     guest.run("mdcadm data --add /dev/mapper/d3", timeout_s=LIMIT_S)
     # A clean stop clears the bitmap, whose one chunk covers both bad sectors.
@@ -96,7 +96,7 @@ def test_a_member_that_md_fails_for_a_read_returns_and_is_repaired(cluster, leve
 
 
 def test_a_check_costs_no_member(cluster):
-    """Before Linux 6.8 md fails one, which then returns."""
+    """Before Linux 6.8, md fails a member during the check, and the member then returns."""
     guest, before = filled(cluster, 1)
     guest.run("mdcadm --stop data && mdcadm --assemble data", timeout_s=LIMIT_S)
     seen = len(cluster.events("node1", "sync_finished"))
@@ -114,8 +114,8 @@ def test_a_check_costs_no_member(cluster):
 
 @pytest.mark.parametrize("failed_by", ["md", "command"])
 def test_a_returning_member_s_copy_of_an_unreadable_sector_is_saved(cluster, failed_by):
-    """The array is being written, so the bitmap cannot vouch for that copy. After a command,
-    nobody knows of a bad sector until the recovery meets it."""
+    """Under writes, the bitmap cannot prove that the returning member's copy is current. After
+    `--fail`, the mirror's bad sector is also unknown until the recovery reads it."""
     guest, _ = filled(cluster, 1)
     guest.run(f"echo 0 > {SCSI}/opts; dd if=/dev/md/data of=/tmp/all bs=1M iflag=direct")
     rewrite = "dd if=/tmp/all of=/dev/md/data bs=4k count=1 oflag=direct"

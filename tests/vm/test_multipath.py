@@ -32,7 +32,7 @@ def cluster(lab: Lab) -> Iterator[MultipathCluster]:
 
 
 def assert_multipathd_leaves_gates_alone(node):
-    """The second command is what multipathd does to its own maps when it stops."""
+    """multipathd also applies `disablequeueing` to its own maps when it stops."""
     tables = f"dmsetup table | grep {gates.GATE_PREFIX}"
     before = node.run(tables).out
     node.run("multipathd reconfigure; multipathd disablequeueing maps", timeout_s=LIMIT_S)
@@ -57,7 +57,7 @@ def test_one_path_then_a_whole_box(cluster: MultipathCluster) -> None:
     with proof.load(pause_ms=100) as load:
         load.progress()
         cluster.unplug(PORTALS["d1"][0], PORTALS["d2"][0])
-        cluster.still(Verb.RESUME)  # a commit, whose superblocks must outlast the failover
+        cluster.still(Verb.RESUME)  # This commit's superblock writes must survive the failover.
         cluster.until_paths(d1=1, d2=1)
         load.progress()
         cluster.plug(PORTALS["d1"][0], PORTALS["d2"][0])

@@ -59,7 +59,7 @@ def test_survivors_stay_up(lab: Lab, cluster: VmCluster) -> None:
 
     writer = lab[cluster.writer()]
     survivors = [guest for guest in lab.guests if guest is not writer]
-    # The first window of the recovery gets stuck right behind the heartbeat sectors.
+    # Stall the recovery's first window just past the heartbeat sectors.
     target = writer.disks["d2"]
     target.stall_writes(superblock(lab.image("d1")).data_offset_sectors + heartbeat.stop)
     cluster.change(Verb.READD, "d2")

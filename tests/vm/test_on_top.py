@@ -1,7 +1,7 @@
-"""The recipes of FILE-SYSTEMS.md and LVM.md: a cluster file system beside a volume group.
+"""The recipes of `FILE-SYSTEMS.md` and `LVM.md`: a cluster file system beside a volume group.
 
-Both go through a boot of all hosts, growth, restarts of the daemons, a member failure, the writer's
-power cut and a split network, all but the boot under load.
+Both first go through a reboot of all hosts. Under load, they then go through growth, daemon
+restarts, a member failure, a power cut of the writer and a network split.
 """
 
 import re
@@ -29,7 +29,7 @@ def size_mib(guest, directory):
 
 
 def assert_taken_over(hosts, survivor, own, loads):
-    """The survivor's own load goes on, and it has all files that were ever acknowledged."""
+    """Assert that the survivor's load continues, and that it has every acknowledged file."""
     hosts.until(lambda: hosts.detail("pool", survivor.name).running == (survivor.name,), "fenced")
     hosts.wait_for(survivor, "lvchange -ay pool/vm1")
     shell(survivor, MOUNT_VOLUME)
@@ -89,7 +89,7 @@ def test_recipe(lab, hosts, file_system, lvm):
     hosts.repair("pool", disk="d4")
     assert hosts.fenced() == {"node2"}
 
-    # The witness keeps the writer's side. Left to itself, o2cb would keep node1.
+    # The witness makes the writer's side, node2, survive. o2cb alone would choose node1.
     hosts.make_writer(node2)
     lab.fence.mend()
     for load in loads[3:]:

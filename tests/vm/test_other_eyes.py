@@ -1,6 +1,6 @@
-"""What looks at the arrays without being a voter: a spectator, md's own words, stock mdadm.
+"""Arrays as seen from outside the voters: by a spectator, `/proc/mdstat` and stock mdadm.
 
-Two voters and a spectator. A node that alone cannot write a member leaves (policy `leave`).
+The cluster has two voters and a spectator, and uses `local_fault = "leave"`.
 """
 
 import re
@@ -18,13 +18,13 @@ SPECTATOR = "node3"
 CLUSTER = {"settings": SLOW_RESYNC, "spectators": (SPECTATOR,), "policy": "leave"}
 VOTERS = ("node1", "node2")
 OF_A_CLUSTER = {"Intent Bitmap", "Cluster Name", "Running On"}
-"""What mdcadm says of an array that mdadm does not say of the same members, given back."""
+"""Labels that `mdcadm --detail` prints, but mdadm does not print for the released array."""
 OF_ITS_PLACE = {"Consistency Policy", "Events", "Name", "Update Time", "MD_DEVNAME", "MD_NAME"}
-"""What is another word on the plain array."""
+"""Labels whose values may differ between the cluster array and the released array."""
 
 
 def written(guest: Guest) -> dict[str, int]:
-    """Write requests so far, by disk (Documentation/admin-guide/iostats)."""
+    """Return the number of write requests so far, by disk (Documentation/admin-guide/iostats)."""
     found = {}
     for name, disk in guest.disks.items():
         stat = guest.run(f"cat /sys/dev/block/$(stat -c %Hr:%Lr {disk.path})/stat").out
@@ -33,13 +33,13 @@ def written(guest: Guest) -> dict[str, int]:
 
 
 def fields(text: str) -> dict[str, str]:
-    """The `Name : value` lines of mdadm and mdcadm."""
+    """Parse the `Name : value` lines of mdadm and mdcadm."""
     pairs = (line.split(" : ", 1) for line in text.splitlines() if " : " in line)
     return {name.strip(): value.strip() for name, value in pairs}
 
 
 def by_label(text: str) -> list[tuple[str, str]]:
-    """mdadm's lines as (label, value), without what an array of ours has or calls otherwise."""
+    """Parse a report into (label, value) pairs, omitting the parts specific to a cluster array."""
     pairs = []
     for line in text.splitlines():
         assigned = re.match(r"[A-Za-z_0-9]+=", line)
@@ -51,7 +51,7 @@ def by_label(text: str) -> list[tuple[str, str]]:
 
 
 def test_spectator_writes_nothing(proof: Proof) -> None:
-    """Through a resync, a failure, a recovery: 0 write requests; what it reads is never garbage."""
+    """The spectator reads throughout a resync, a failure and a recovery, but sends no write."""
     cluster = proof.cluster
     eye = proof.lab[SPECTATOR]
     assert eye.run("cat /sys/block/md_data/md/array_state").out.strip() == "readonly"
@@ -72,7 +72,7 @@ def test_spectator_writes_nothing(proof: Proof) -> None:
 
 
 def test_all_words_agree(proof: Proof) -> None:
-    """/proc/mdstat, mdadm --detail and mdadm --examine of every guest, and mdcadm."""
+    """`/proc/mdstat`, `mdadm --detail` and `--examine` must agree with `mdcadm` on every guest."""
     cluster = proof.cluster
     proof.in_sync()
     ours = cluster.detail()
@@ -80,7 +80,7 @@ def test_all_words_agree(proof: Proof) -> None:
         line = cluster.mdstat(guest.name)
         assert f"{ours.array_sectors // 2} blocks" in line
         assert "raid1" in line
-        if guest.name == SPECTATOR:  # md takes no member in while an array is read-only
+        if guest.name == SPECTATOR:  # md activates no member while an array is read-only.
             continue
         assert "[2/2] [UU]" in line
         detail = fields(guest.run("mdadm --detail /dev/md/data").out)
@@ -90,7 +90,7 @@ def test_all_words_agree(proof: Proof) -> None:
 
         for member in ours.members:
             examined = fields(guest.run(f"mdadm --examine {member.path}").out)
-            since = cluster.detail()  # a commit may have come by itself
+            since = cluster.detail()  # An automatic commit may have raised the event count.
             assert examined["Events"] in {str(ours.events), str(since.events)}
             assert examined["Checksum"].endswith("correct")
             assert _uuid(examined["Array UUID"]) == _uuid(ours.uuid)
@@ -104,7 +104,7 @@ def _uuid(text: str) -> str:
 
 
 def test_stock_mdadm_leaves_members_alone(proof: Proof) -> None:
-    """The guard bit, with no array of ours that holds them: neither -I nor -A starts it."""
+    """The guard bit alone must make `mdadm -I` and `-A` refuse members that are not in use."""
     cluster = proof.cluster
     guest = proof.lab[SPECTATOR]
     cluster.stop(SPECTATOR)
@@ -118,7 +118,7 @@ def test_stock_mdadm_leaves_members_alone(proof: Proof) -> None:
 
 
 def test_given_back_and_taken_in_again(proof: Proof) -> None:
-    """A released array is one of stock mdadm, identical; and is adopted again without copying."""
+    """Stock mdadm reports a released array as `mdcadm` did, and a new adoption needs no resync."""
     cluster = proof.cluster
     proof.in_sync()
     guest = proof.lab[cluster.writer()]
@@ -142,7 +142,7 @@ def test_given_back_and_taken_in_again(proof: Proof) -> None:
 
 
 def _reports(guest: Guest, command: str, array: str) -> dict[str, object]:
-    """What it prints of a clean array of d1 and d2, as far as that is the same for both."""
+    """Return the `--detail` reports of `command`, normalised so that mdadm and mdcadm compare."""
     found: dict[str, object] = {}
     for option in ("", "--brief", "--export"):
         text = guest.run(f"{command} --detail {option} /dev/md/{array}", timeout_s=60).out

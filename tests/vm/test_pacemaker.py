@@ -1,4 +1,4 @@
-"""The recipes of PACEMAKER.md, through a move, a node's loss and a shutdown of all nodes."""
+"""The recipes of `PACEMAKER.md`, through a resource move, a node loss and a full shutdown."""
 
 import pytest
 

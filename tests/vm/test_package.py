@@ -27,7 +27,7 @@ until [ -e /run/enough ]; do
 done
 seq $n >/persist/acknowledged
 """
-# A guest's root is in memory, so the installed files cross the reboot in an archive.
+# A guest's root file system is in memory, so an archive saves the installed files for the reboot.
 SAVE_ROOT = """
 {
     dpkg -L mdcluster | while read -r path; do [ ! -f "$path" ] || echo "$path"; done
@@ -116,7 +116,7 @@ def reinstall_under_load(host):
     assert "unmount the arrays" in host("dpkg --remove mdcluster", code=1)
     assert host(MAIN_PID) == pid
     host("systemctl stop mdclusterd")
-    host(f"OCF_RESKEY_CRM_meta_timeout=1 {AGENT} stop", code=1)  # the array outlives its daemon
+    host(f"OCF_RESKEY_CRM_meta_timeout=1 {AGENT} stop", code=1)  # The array outlives its daemon.
     host("systemctl start mdclusterd")
     host.wait_healthy()
     host("systemctl is-active mdcluster-monitor; touch /run/enough")

@@ -20,12 +20,12 @@ OCF_NOT_RUNNING = 7
 
 
 def run(proof, name, line, code=0):
-    """The command must exit with this code."""
+    """Run the shell command `line` on the named guest, and require the exit code `code`."""
     proof.lab[name].run(f"{line}; rc=$?; echo exit $rc; test $rc = {code}", timeout_s=LIMIT_S)
 
 
 def with_array(proof):
-    """The guests whose kernels run the array."""
+    """Return the names of the guests whose kernels run the array."""
     return [name for name in proof.names if proof.cluster.mdstat(name)]
 
 
@@ -49,7 +49,7 @@ def test_another_node_continues_the_resync(proof):
         assert with_array(proof) == others
         run(proof, writer, f"mdcadm --assemble --local {PATH}")
         assert with_array(proof) == proof.names
-        # The kernel numbers each new disk: the same number means that it never went away.
+        # Each new block device gets a new `diskseq`, so an equal value proves there was no stop.
         before = proof.lab[writer].read_text("/sys/block/md_data/diskseq")
         run(proof, writer, f"mdcadm --stop --all-nodes {PATH}", 1)
         assert proof.lab[writer].read_text("/sys/block/md_data/diskseq") == before
@@ -79,7 +79,7 @@ def test_the_raid1_resource_agent(proof):
 
 
 def test_a_power_cut_without_a_bitmap(proof):
-    """It is removed under load. The members differ in every block, until a full resync."""
+    """The bitmap is removed under load. The members differ everywhere until a full resync."""
     cluster = proof.cluster
     proof.fresh(level=10, options="--assume-clean")
     victim = proof.others(cluster.writer())[0]

@@ -1,4 +1,4 @@
-"""The policy `local_fault = "leave"`: who alone cannot write a member goes, not the member."""
+"""With `local_fault = "leave"`, a node that alone cannot write a member leaves the array."""
 
 import pytest
 
@@ -9,13 +9,13 @@ LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 
 CLUSTER = {"policy": "leave"}
 SIZE_SECTORS = 24 * 2048
 DATA_SECTORS = SIZE_SECTORS - 38912
-"""What an array of this lab's disks uses of each ends with the disk."""
+"""The first sector of a member's data area, which extends to the end of the disk."""
 
 pytestmark = pytest.mark.kernel("6.1")
 
 
 def test_node_that_cannot_write_a_member_goes(proof: Proof) -> None:
-    """Its gate holds the failed write, so its writers wait; here until its host is switched off."""
+    """The error gate queues the failed write, so the node's clients wait until the power cut."""
     cluster = proof.cluster
     proof.in_sync()
     name = proof.rng.choice(proof.names)
@@ -23,7 +23,7 @@ def test_node_that_cannot_write_a_member_goes(proof: Proof) -> None:
     with proof.load() as load:
         load.progress()
         disk = proof.lab[name].disks[proof.rng.choice(proof.members())]
-        disk.fail_range(DATA_SECTORS, SIZE_SECTORS, reads=False)  # the bitmap's pages stay fine
+        disk.fail_range(DATA_SECTORS, SIZE_SECTORS, reads=False)  # Bitmap writes still work.
         cluster.until(lambda: bool(cluster.events(name, "array_left")), f"{name} leaves")
         load.progress(*left)
         assert proof.members() == ["d1", "d2"], "the member went"

@@ -1,7 +1,7 @@
-"""Real md on three guests with clients on all of them, broken at random moments.
+"""End-to-end tests on three guests under load, with faults at random moments.
 
-After each: the members are the same byte for byte, and every acknowledged write is on them; in
-between, no reader on any node saw old after new.
+After each test, the members must be identical and contain every acknowledged write. During the
+test, no reader on any node may see stale data.
 """
 
 from pathlib import Path
@@ -52,7 +52,7 @@ def test_recovery(proof: Proof) -> None:
 
 @only("6.1")
 def test_node_killed_in_recovery(proof: Proof) -> None:
-    """What it was writing goes to the member that recovers as well, which is the first one."""
+    """The dead node's last writes must also reach the recovering member, which has role 0."""
     cluster = proof.cluster
     proof.in_sync()
     first = next(Path(m.path).name for m in cluster.detail().members if m.role == 0)
@@ -82,7 +82,7 @@ def test_node_killed_in_recovery(proof: Proof) -> None:
 
 @only("6.12")
 def test_writer_killed_in_resync(proof: Proof) -> None:
-    """Fenced by an agent, taken over."""
+    """The fence agent confirms the writer's death, and a new writer takes the resync over."""
     cluster = proof.cluster
     proof.fresh(paused=True)
     with proof.load() as load:
@@ -103,7 +103,7 @@ def test_writer_killed_in_resync(proof: Proof) -> None:
 
 @only("6.1")
 def test_nothing_is_taken_over_unfenced(proof: Proof) -> None:
-    """No provider can fence the writer that is gone: its windows wait, and it is said so."""
+    """While fencing fails, the resync must not advance, and `--why` must name the dead writer."""
     cluster = proof.cluster
     proof.fresh(paused=True)
     with proof.load() as load:
@@ -134,7 +134,7 @@ def test_nothing_is_taken_over_unfenced(proof: Proof) -> None:
 
 @only("6.12")
 def test_follower_killed(proof: Proof) -> None:
-    """What its bitmap says is resynced before it comes back."""
+    """The chunks in the dead follower's bitmap are resynced before the follower returns."""
     cluster = proof.cluster
     proof.in_sync()
     with proof.load() as load:
@@ -154,7 +154,7 @@ def test_follower_killed(proof: Proof) -> None:
 
 @only("6.1")
 def test_member_fails_on_one_host(proof: Proof) -> None:
-    """Policy `fail`: others can write it, it goes nevertheless; no node reads it any more."""
+    """With `local_fault = "fail"`, the member is failed although other hosts can still write it."""
     cluster = proof.cluster
     proof.in_sync()
     disk = proof.rng.choice(proof.members())
@@ -174,7 +174,7 @@ def test_member_fails_on_one_host(proof: Proof) -> None:
 
 @only("6.12")
 def test_a_spare_takes_over_for_a_member_that_fails(proof: Proof) -> None:
-    """In the very commit, while the failed write is held: no node hangs, none is fenced."""
+    """The commit that fails the member also activates the spare. No node may hang or be fenced."""
     cluster = proof.cluster
     proof.in_sync()
     disk = proof.rng.choice(proof.members())
@@ -198,7 +198,7 @@ def test_a_spare_takes_over_for_a_member_that_fails(proof: Proof) -> None:
 
 @only("6.12")
 def test_opposite_members_fail_on_two_hosts(proof: Proof) -> None:
-    """One member goes, the last good one never does: the node that cannot write it gives up."""
+    """Only one member may be failed. The last good member stays, even if a node cannot write it."""
     cluster = proof.cluster
     proof.in_sync()
     first, second = proof.rng.sample(proof.names, 2)
@@ -219,7 +219,8 @@ def test_opposite_members_fail_on_two_hosts(proof: Proof) -> None:
         for name in proof.others(hit):
             for disk in (one, other):
                 proof.lab[name].disks[disk].heal()
-        cluster.until_running("data", *proof.others(hit))  # or it is fenced while it boots
+        # Wait for the fence, which would otherwise hit the guest while it boots.
+        cluster.until_running("data", *proof.others(hit))
         proof.back(hit, load=load)
         gone = other if last == one else one
         cluster.change(Verb.REMOVE, gone)
@@ -231,7 +232,7 @@ def test_opposite_members_fail_on_two_hosts(proof: Proof) -> None:
 
 @only("6.12")
 def test_member_that_one_host_does_not_see(proof: Proof) -> None:
-    """It is refused: whoever cannot write it would leave it behind."""
+    """`--add` must be refused, because node3's writes would never reach the new member."""
     proof.in_sync()
     before = proof.cluster.members()
     with pytest.raises(RefusedError, match="node3"):
@@ -241,7 +242,7 @@ def test_member_that_one_host_does_not_see(proof: Proof) -> None:
 
 @only("6.12")
 def test_writer_frozen_and_thawed(proof: Proof) -> None:
-    """Longer than its lease: another one leads, and copies only once the old one is heard of."""
+    """The freeze outlasts the lease. The new writer may copy only once the old writer answers."""
     cluster = proof.cluster
     proof.lab.fence.mood = Mood.FAILS
     proof.fresh(paused=True)
@@ -252,7 +253,7 @@ def test_writer_frozen_and_thawed(proof: Proof) -> None:
         proof.lab[frozen].freeze()
         left = proof.others(frozen)
         cluster.writer(left)
-        proof.a_while()  # writes into its window wait, as it may still copy there
+        proof.a_while()  # The frozen writer's window stays suspended, as it may still copy there.
         proof.lab[frozen].thaw()
         cluster.until_running("data", *proof.names)
         cluster.until_in_sync()
@@ -270,7 +271,7 @@ def test_writer_frozen_and_thawed(proof: Proof) -> None:
     ],
 )
 def test_network_cut(proof: Proof, what: str) -> None:
-    """The others go on without it; it holds its writes, and goes on when it is heard again."""
+    """The majority keeps a writer. The cut-off node suspends its writes until it reconnects."""
     cluster, network = proof.cluster, proof.lab.network
     proof.lab.fence.mood = Mood.FAILS
     proof.fresh(paused=True)
@@ -293,7 +294,7 @@ def test_network_cut(proof: Proof, what: str) -> None:
 
 @only("6.12")
 def test_power_cycle_with_one_missing(proof: Proof) -> None:
-    """All at once in the middle of writes; two come back, then the third."""
+    """All nodes lose power during writes. Two nodes return first, and the third returns later."""
     cluster = proof.cluster
     proof.in_sync()
     with proof.load() as load:
@@ -313,9 +314,9 @@ def test_power_cycle_with_one_missing(proof: Proof) -> None:
 
 @only("6.1")
 def test_daemon_killed_and_restarted(proof: Proof) -> None:
-    """Its arrays run on in the kernel meanwhile; the next one takes them over as they are."""
+    """The arrays keep running in the kernel, and the next daemon takes them over unchanged."""
     cluster = proof.cluster
-    proof.lab.fence.mood = Mood.FAILS  # its host is to live
+    proof.lab.fence.mood = Mood.FAILS  # The host must stay up while its daemon is dead.
     proof.fresh(paused=True)
     with proof.load() as load:
         load.progress()
@@ -331,10 +332,8 @@ def test_daemon_killed_and_restarted(proof: Proof) -> None:
 
 
 def test_control_without_holds(proof: Proof) -> None:
-    """What the others prove can fail: where ranges are not held, blocks differ.
-
-    The other hosts write between the read and the write of a copy.
-    """
+    """Show that the other tests can fail: without suspended ranges, the members end up different.
+    The other hosts write between the resync's read and its write."""
     cluster = proof.cluster
     proof.lab.each(lambda guest: guest.run(f"touch {NO_HOLDS}"))
     try:
@@ -352,4 +351,4 @@ def test_control_without_holds(proof: Proof) -> None:
         with pytest.raises(AssertionError, match="acknowledged"):
             proof.verify(load)
     finally:
-        cluster.forget()  # the next one boots all guests anew
+        cluster.forget()  # This makes the next test reboot all guests.

@@ -1,5 +1,5 @@
-"""A disk that is pulled out of all hosts at once: its members stay in each kernel's md until they
-are removed, and daemons may start meanwhile."""
+"""A disk that is unplugged from all hosts at once. md keeps the member until it is removed, and
+daemons may restart meanwhile."""
 
 from tests.vm.cluster.harness import LIMIT_S, VmCluster
 from tests.vm.lab import Disk, Guest, Lab
@@ -9,7 +9,7 @@ WRITE = "dd if=/dev/urandom of=/dev/md/data bs=64k count=16 oflag=direct"
 
 
 def bare(guest: Guest, name: str) -> str:
-    """The disk itself, without the mapping that lets it fail; only so can it go."""
+    """Remove the disk's dm device, so that the disk can be unplugged. Return the raw path."""
     found = guest.run(f"dmsetup deps -o blkdevname {name}").out
     guest.run(f"dmsetup remove {name}")
     return "/dev/" + found.split("(")[1].split(")")[0]

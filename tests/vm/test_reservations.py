@@ -1,4 +1,4 @@
-"""Two nodes on iSCSI with a quorum disk, and no other fencing than persistent reservations."""
+"""Two nodes on iSCSI with a quorum disk, fenced only by persistent reservations."""
 
 import random
 from collections.abc import Iterator
@@ -88,7 +88,7 @@ def test_power_cut_then_freeze_then_release(lab: Lab, cluster: IscsiCluster) -> 
         load.progress()
 
         lab[second].freeze()
-        load.gone(second)  # its clients stay, and go on writing when it is thawed
+        load.gone(second)  # The frozen guest's clients resume writing when it is thawed.
         daemon = cluster.daemons.pop(second)
         until_alone(cluster, first)
         load.progress()

@@ -28,7 +28,7 @@ def cluster(lab):
 
 
 def enlarge_one_path(cluster):
-    """The box enlarges d1, and each node rescans only one of its paths."""
+    """Enlarge d1 on the target, and rescan only one of its paths on each node."""
     sectors = cluster.target.disks["d1"].sectors
     table = f"0 {sectors} linear /dev/disk/lab/d1 0\n{sectors} 2048 zero"
     cluster.target.run(f"echo '{table}' | dmsetup load d1; dmsetup resume d1")
@@ -63,7 +63,7 @@ def test_a_late_path_forgotten_keys_and_a_frozen_writer(cluster):
     assert cluster.registered_paths() == [2, 2]
     assert proof.verify(load)
 
-    # The reservation hides the write caches from the next boot, until that has registered.
+    # After a reboot, the reservation hides the write caches until the node has registered its key.
     victim = cluster.lab[frozen[0]]
     cluster.power_cut(victim.name)
     victim.boot()

@@ -1,4 +1,4 @@
-"""Fencing by reservations over NVMe/TCP. Linux's target has had them since 6.13."""
+"""Fencing by reservations over NVMe/TCP. Linux's target supports reservations since 6.13."""
 
 import pytest
 

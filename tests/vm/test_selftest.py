@@ -1,4 +1,4 @@
-"""The self-test of the installation, on stock kernels: it passes, and it finds what is wrong."""
+"""`mdclusterd --self-test` passes on stock kernels, and detects unsafe behaviour."""
 
 import json
 
@@ -32,7 +32,7 @@ def test_nothing_is_left_of_it(lab: Lab) -> None:
 
 def test_without_dmsetup_it_says_what_was_not_tried(lab: Lab) -> None:
     node = lab["node1"]
-    node.run("mount -o bind /dev/null /usr/sbin/dmsetup")  # no longer executable
+    node.run("mount -o bind /dev/null /usr/sbin/dmsetup")  # This makes dmsetup non-executable.
     done = node.run(COMMAND, timeout_s=180, check=False)
     node.run("umount /usr/sbin/dmsetup")
 
@@ -42,7 +42,7 @@ def test_without_dmsetup_it_says_what_was_not_tried(lab: Lab) -> None:
 
 
 def test_a_kernel_that_lets_failing_writes_through_does_not_pass(lab: Lab) -> None:
-    """The check can fail: without external_bbl only the first failing write is held."""
+    """Without `external_bbl`, md blocks only the first failing write. The self-test must notice."""
     script = (
         "from mdcluster.md import selftest as s, kernel_array as k, sysfs\n"
         "real = sysfs.write_attribute\n"

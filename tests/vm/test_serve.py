@@ -1,4 +1,4 @@
-"""Two nodes serve an array to a third host, which is set up as in docs/recipes/EXPORT.md."""
+"""Two nodes serve an array to a third host, which is set up as in `docs/recipes/EXPORT.md`."""
 
 import json
 import signal
@@ -82,7 +82,7 @@ class Story:
         self.progress(f"power cut of {name}")
 
     def cut_path_under_a_suspended_write(self, active, standby):
-        """The client gives the path up, but must not get the other one while the write is held."""
+        """The client drops the path, but the standby must not serve while the write is pending."""
         self.lab[active].run(f"echo 0 >{SUSPEND}_lo; echo 99999 >{SUSPEND}_hi; sleep 1")
         self.lab.network.cut(active, "node3", both_ways=True)
         self.until(active, "standby")
@@ -95,9 +95,9 @@ class Story:
         self.until(active, "standby")
 
     def kill_server_under_a_suspended_write(self, active, standby):
-        """Its dying qemu-nbd keeps the array on that node, even against the next server."""
+        """Both servers must stay on standby until the old qemu-nbd's pending write has ended."""
         self.lab[active].run(f"echo 0 >{SUSPEND}_lo; echo 99999 >{SUSPEND}_hi; sleep 1")
-        self.processes[active].kill()  # qemu-nbd is in another process group
+        self.processes[active].kill()  # qemu-nbd is in another process group, so this misses it.
         self.serve(active)
         self.until(active, "standby")
         assert (self.state(standby), self.cluster.detail().running) == ("standby", (active,))

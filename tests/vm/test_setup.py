@@ -1,4 +1,4 @@
-"""The README's commands, from the installed package over sshd to a mounted, fenced array."""
+"""The README's commands, run with the Debian package and sshd, up to a mounted, fenced array."""
 
 import shlex
 import tomllib
@@ -13,7 +13,7 @@ from tests.vm.test_package import package  # noqa: F401
 LAB = lab_with(48) | {"nodes": 3}
 pytestmark = pytest.mark.kernel("6.12")
 
-# The lab links the settings to /persist at every boot.
+# At every boot, the lab links `/etc/mdcluster.toml` to `/persist`, so the file must move there.
 INSTALL = """
 rm -f /etc/mdcluster.toml /var/lib/man-db/auto-update; dpkg -i /tmp/mdcluster.deb
 mv /etc/mdcluster.toml /persist/etc/; ln -s /persist/etc/mdcluster.toml /etc/
@@ -66,7 +66,7 @@ def readme():
 
 
 def follow_readme(guest):
-    """On a terminal, where the plan needs an answer. Returns the settings that it has chosen."""
+    """Run the README's commands, confirming the plan on a terminal. Return the chosen settings."""
     setup, *others = readme()
     printed = packaged(guest, f"echo y | script -qec {shlex.quote(setup)} /dev/null")
     assert "Continue?" in printed and "(examined: node1, node2)" in printed
@@ -116,7 +116,7 @@ def test_reservations(package, lab):  # noqa: F811
         guest.run("dmsetup remove d1 d2")
         guest.run(["sh", "-ec", iscsi.LOG_IN, target.address, "d1", "d2"], timeout_s=150)
         guest.run("udevadm settle", timeout_s=150)
-    # The lab's own view of the images would be two more shared disks.
+    # Restrict the scan, or the lab's direct attachments would appear as two more shared disks.
     shell(
         node1,
         """sed -i --follow-symlinks 's|^#members.*|members = ["/dev/sd?"]|' /etc/mdcluster.toml""",

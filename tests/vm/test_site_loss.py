@@ -1,4 +1,4 @@
-"""One of two sites is lost under FUA writers, and returns. Nobody helps, except by a reboot."""
+"""One of two sites is lost under FUA writes, and recovers with no manual step except a reboot."""
 
 import random
 
@@ -13,7 +13,7 @@ ROUNDS = [pytest.param(n, marks=[pytest.mark.long] * (n > 2)) for n in range(1, 
 
 @pytest.fixture(scope="module", params=["reservations", "watchdog"])
 def proofs(booted_lab, request):
-    """One of the two clusters has no sites in its settings."""
+    """One cluster per fencing method. The watchdog cluster has no sites in its settings."""
     cluster = Sites(booted_lab, request.param, named=request.param == "reservations")
     yield SitesProof(booted_lab, cluster, random.Random())
     booted_lab.reset()

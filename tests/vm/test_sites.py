@@ -10,13 +10,13 @@ from tests.vm.conftest import ROUNDS
 from tests.vm.lab import Mood
 
 CUTS = 2 if ROUNDS else 20
-"""All but the first two are marked `long`. A soak repeats those two."""
+"""The number of link cuts. All but the first two are marked `long`. A soak repeats only two."""
 pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture(scope="module")
 def proofs(booted_lab):
-    return SitesProof(booted_lab, Sites(booted_lab), random.Random())  # `proof` seeds it
+    return SitesProof(booted_lab, Sites(booted_lab), random.Random())  # `proof` seeds it per test.
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,7 @@ def test_an_outage_fails_no_member(proof, sites, seconds):
         proof.lab.each(lambda guest: guest.name in sites and cluster.outage(guest, seconds))
         unaffected = [path for path in paths if cluster.errors(*path) == before[path]]
         assert not unaffected, "the outage did not reach every host"
-        load.progress(writes=60)  # for longer than path_retry_ms
+        load.progress(writes=60)  # These writes take longer than `path_retry_ms`.
     assert [cluster.members(via=name) for name in proof.names] == [HEALTHY] * 2
     assert not any("(F)" in cluster.mdstat(name) for name in proof.names)
     assert proof.verify(load)
@@ -44,18 +44,18 @@ def test_an_outage_fails_no_member(proof, sites, seconds):
 def test_a_cut_of_the_link_loses_nothing(proof, cut):
     cluster, lab = proof.cluster, proof.lab
     winner, loser = proof.names if cut % 2 else reversed(proof.names)
-    proof.make_writer(winner)  # it keeps the quorum disk's vote
+    proof.make_writer(winner)  # The writer keeps the quorum disk's vote during a split.
 
     with proof.load() as load:
         load.progress()
         proof.a_while(0, 3)
-        # The danger is what the losing host acknowledges once its requests fail, so it stays on
-        # until then, as it would with a watchdog or a slow agent.
+        # The losing host could wrongly acknowledge writes once its requests fail. Keep it powered
+        # on until then, as a watchdog or a slow fence agent would.
         lab.fence.mood = Mood.FAILS
         lab.network.split([winner], [loser])
         cluster.until(lambda: not cluster.reaches(loser, winner), "iSCSI gives up")
         proof.a_while(2, 4)
-        load.status(loser)  # it has seen no error and no stale data
+        load.status(loser)  # This raises if the loser has seen an error or stale data.
         lab.fence.mood = Mood.WORKS
         cluster.until(lambda: not lab[loser].alive, f"{loser} is fenced")
         cluster.gone(loser)

@@ -11,7 +11,7 @@ LAB = {"nodes": 2, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 
 pytestmark = pytest.mark.kernel("6.12")
 
 BOUND_S = 10
-MARK_MIB = 18  # behind the file system
+MARK_MIB = 18  # an offset past the end of the file system
 READ_MARK = f"dd if=/dev/md/data bs=1M skip={MARK_MIB} count=1 status=none"
 READ_FILE = "dd if=/mnt/file of=/dev/null bs=4K iflag=direct"
 
@@ -49,7 +49,7 @@ def test_reads_stop_and_resume(lab, cluster, level):
     mark("first")
     cluster.until(lambda: spectator.run("test -e /dev/md/data", check=False).ok, "it runs there")
     spectator.run("modprobe ext4; blockdev --flushbufs /dev/md/data; mount -r /dev/md/data /mnt")
-    spectator.run(f"{READ_MARK} > /dev/null")  # into the page cache
+    spectator.run(f"{READ_MARK} > /dev/null")  # Load the mark into the page cache.
     assert reads("first")
 
     lab.network.isolate("node2")
@@ -63,7 +63,7 @@ def test_reads_stop_and_resume(lab, cluster, level):
     cluster.until(healthy, "the spectator has caught up")
     assert reads("newer")
 
-    # It follows onto a member that was recovered while it had the array open.
+    # The spectator must switch to a member that was recovered while the array was open.
     cluster.change(Verb.ADD, "d3", via="node1")
     cluster.until_in_sync()
     cluster.change(Verb.FAIL, "d2", via="node1")

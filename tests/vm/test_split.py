@@ -1,4 +1,4 @@
-"""A backup of a busy OCFS2, taken by a spectator from a snapshot, as BACKUP.md describes."""
+"""A backup of a busy OCFS2, taken by a spectator from a snapshot, as `BACKUP.md` describes."""
 
 import json
 import re
@@ -82,9 +82,9 @@ def test_a_spectator_backs_up_ocfs2(lab, cluster):  # noqa: PLR0915
     for guest in users:
         counts = spectator.read_text(f"/tmp/backup/count-{guest.name}").split()
         assert counts and counts == [str(n + 1) for n in range(len(counts))]
-    assert "ocfs2_dlm" not in spectator.read_text("/proc/modules")  # so it sent no lock request
+    assert "ocfs2_dlm" not in spectator.read_text("/proc/modules")  # The mount took no DLM lock.
 
-    cluster.kill(spectator.name)  # the next daemon takes the mounted snapshot over
+    cluster.kill(spectator.name)  # The next daemon must take over the mounted snapshot.
     cluster.start(spectator.name)
     cluster.writer()
     assert not spectator.run("mdcadm --stop snap", check=False).ok
@@ -100,7 +100,7 @@ def test_a_spectator_backs_up_ocfs2(lab, cluster):  # noqa: PLR0915
     copied, size = sectors_written(users) - sectors, cluster.detail().size_sectors
     print(f"the rejoin wrote {copied} of {size} sectors")
 
-    split(users[0])  # the next night, read also on a node that writes to the array
+    split(users[0])  # A second snapshot is also read on a node that writes to the array.
     for guest in (users[1], spectator):
         guest.run("mdcadm -A snap && head -c 1M /dev/md/snap | grep -c OCFSV2 && mdcadm -S snap")
     users[0].run("mdcadm --rejoin snap", timeout_s=LIMIT_S)

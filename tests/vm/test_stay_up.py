@@ -1,4 +1,4 @@
-"""Three guests on the shipped timings: no election without a fault, no fence for a short one."""
+"""With the shipped timings, load causes no election and a short network cut causes no fencing."""
 
 import time
 

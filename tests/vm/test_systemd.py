@@ -30,7 +30,8 @@ def install(node: Guest) -> None:
         return
     node.run(f"for one in {COMMANDS}; do ln -s $(command -v $one) /usr/local/bin/; done")
     node.run(f"mkdir {Path(DROP_IN).parent}")
-    node.write_text(DROP_IN, f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")  # it may be in /tmp
+    # The checkout may be in /tmp, which the unit's sandbox hides.
+    node.write_text(DROP_IN, f"[Service]\nBindReadOnlyPaths={CHECKOUT}\n")
     node.run("make install-host; systemctl daemon-reload; udevadm control --reload")
 
 
@@ -67,7 +68,7 @@ def test_the_unit_as_it_is_shipped(lab: Lab) -> None:
 
 
 def test_a_real_fence_agent_in_the_sandbox(lab: Lab) -> None:
-    """The daemon's first run of this wrapper has fence_dummy write its state file."""
+    """On its first run by the daemon, the wrapper makes `fence_dummy` write its state file."""
     node = lab["node1"]
     node.write_text(
         "/usr/local/bin/fence_wrapped",

@@ -1,4 +1,4 @@
-"""Whatever ends a run, no process and no file of its lab is left."""
+"""A lab leaves no process or file behind, however its run ends."""
 
 import os
 import signal
@@ -27,7 +27,7 @@ LIMIT_S = 60.0
 
 
 def started() -> tuple["subprocess.Popen[str]", Path, list[int]]:
-    """A run with a lab of one guest that was switched on, its folder and its processes."""
+    """Start a process with a one-guest lab. Return it, the lab's folder and its children's PIDs."""
     run = subprocess.Popen(
         [sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, text=True, cwd=CHECKOUT
     )
@@ -38,7 +38,7 @@ def started() -> tuple["subprocess.Popen[str]", Path, list[int]]:
 
 
 def gone(pid: int) -> bool:
-    """Whether it has ended; it may wait for somebody to take note of it."""
+    """Whether the process has exited. A zombie counts as exited."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
     except OSError:

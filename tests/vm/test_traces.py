@@ -1,4 +1,4 @@
-"""The traces that the other tests play again are those of today's kernels."""
+"""The stored traces, which other tests replay, must match a new recording on a real kernel."""
 
 import pytest
 

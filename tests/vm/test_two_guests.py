@@ -1,4 +1,4 @@
-"""Two guests and a quorum disk: a fault under verifying writers. `make vm-smoke` runs one."""
+"""Faults under verified I/O on two guests with a quorum disk. `make vm-smoke` runs one of them."""
 
 import random
 
@@ -24,7 +24,7 @@ class WithQuorumDisk(VmCluster):
 @pytest.fixture(scope="module")
 def proofs(booted_lab):
     cluster = WithQuorumDisk(booted_lab, '[quorum]\ndisk = "/dev/mapper/quorum"\n')
-    return Proof(booted_lab, cluster, random.Random())  # `proof` seeds it for each test
+    return Proof(booted_lab, cluster, random.Random())  # `proof` seeds the generator per test.
 
 
 def test_a_member_fails_on_one_host(proof):

@@ -1,4 +1,4 @@
-"""What udev does to disks in a guest that runs it: the ground of the tests of auto-assembly."""
+"""udev's handling of members, arrays and error gates, with and without mdcluster's rules."""
 
 from pathlib import Path
 
@@ -26,7 +26,7 @@ def test_udev_assembles_an_array_that_is_marked_by_nobody(lab: Lab) -> None:
 
 
 def test_arrays_of_the_cluster_are_called_by_their_names(lab: Lab) -> None:
-    """But for a name that another array of this host has."""
+    """udev must not replace a link that belongs to another array of the host."""
     node = lab["node1"]
     node.run(
         f"cp {RULES} /etc/udev/rules.d/; udevadm control -R; modprobe md-mod; mkdir -p /dev/md"
@@ -38,7 +38,7 @@ def test_arrays_of_the_cluster_are_called_by_their_names(lab: Lab) -> None:
         node.run(f"echo external:mdcluster > {md}/metadata_version; echo 2 > {md}/raid_disks")
         node.run(f"udevadm trigger --action=change /sys/block/{name}; udevadm settle --timeout=60")
     assert node.run("ls /dev/md").out.split() == ["7"], "an array without a size gets no link"
-    # These have no members, and so no size. Without that rule they stand in for running arrays.
+    # These arrays have no members and no size. Drop the size rule, so they pass for running arrays.
     node.run("sed -i '/^ATTR{size}/d' /etc/udev/rules.d/63-mdcluster.rules; udevadm control -R")
     node.run("udevadm trigger --action=change /sys/block/md*; udevadm settle --timeout=60")
     node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
@@ -50,7 +50,7 @@ def test_arrays_of_the_cluster_are_called_by_their_names(lab: Lab) -> None:
 
 
 def test_udev_and_lvm_leave_error_gates_alone(lab):
-    """Any read of a closed gate would hang."""
+    """Any read of a closed error gate would hang."""
     node, cluster = lab["node1"], VmCluster(lab, "")
     cluster.start_all()
     cluster.create("data", "d1", "d2", options="--assume-clean")
@@ -74,7 +74,7 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     for action in ("add", "change"):
         node.run(f"udevadm trigger --settle --action={action} {gate}")
     assert "ID_FS_TYPE" not in node.run(f"udevadm info {gate}").out
-    assert node.run(f"pvs {gate}", check=False).rc == 5  # it ends, and refuses the device
+    assert node.run(f"pvs {gate}", check=False).rc == 5  # pvs refuses the device without hanging.
     assert gates.is_closed(node, "d2") and writer.poll(0) is None
 
     node.disks["d2"].heal()
@@ -90,7 +90,7 @@ def test_a_member_without_a_path_is_not_read(lab):
     cluster.start_all()
     cluster.create("data", "d1", "d2", options="--assume-clean")
     assert cluster.stop("node1") == 0
-    # multipath's rule asks `multipath -U` whether a new map is usable, and that rejects this one.
+    # multipath's udev rule runs `multipath -U` on a new map, which would reject the map below.
     node.run("mount --bind /bin/true /sbin/multipath")
     path, settle = node.disks["d1"].path, "udevadm settle --timeout=20"
     table = f"0 131072 multipath 3 queue_if_no_path queue_mode bio 0 1 1 round-robin 0 1 1 {path} 1"

@@ -1,4 +1,4 @@
-"""mdcluster-wait@ and mdcluster-serve@ under a real systemd."""
+"""The units `mdcluster-wait@` and `mdcluster-serve@` under a real systemd."""
 
 import pytest
 
@@ -39,7 +39,7 @@ def test_wait_for_an_array_and_serve_it(lab):
         cluster.until(lambda: "wrote" in client.output(), "the client has written", 60)
         run("systemctl kill --signal=STOP mdclusterd")
         until_status(SERVE, "standby")
-        run(f"qemu-io {IMAGE} -c 'read -P 7 0 1M'")  # after systemd has restarted the daemon
+        run(f"qemu-io {IMAGE} -c 'read -P 7 0 1M'")  # This waits until systemd restarts the daemon.
         run(f"systemctl stop {SERVE}")
         assert run(f"systemctl show --value -p Result {SERVE}") == "success\n"
         assert cluster.detail("my-data", via=node.name).running == ()

@@ -1,4 +1,4 @@
-"""An exclusive array without an owner on the kernel's md: it syncs, and nobody can read it."""
+"""An exclusive kernel array without an owner still syncs, but its data stays unreadable."""
 
 import pytest
 

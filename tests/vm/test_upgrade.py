@@ -43,7 +43,7 @@ for n in $(seq $(cat /run/files)); do seq $n 500 | cmp - /mnt/$n || exit 1; done
 @pytest.fixture
 def lab(lab):
     if any(lab.image(disk.name).stat().st_blocks for disk in LAB["disks"]):
-        lab.reset()  # another test has used it
+        lab.reset()  # An earlier test has written to the disks.
     return lab
 
 
@@ -54,7 +54,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
     cluster, first = VmCluster(lab, SLOW), lab["node1"]
     old = {g.name: released.install(g.machine.folder / commit, commit) for g in lab.guests}
 
-    lab.fence.mood = Mood.FAILS  # a guest that is fenced by mistake keeps its log
+    lab.fence.mood = Mood.FAILS  # A wrongly fenced guest then stays up, and keeps its log.
 
     def start(name, python):
         cluster.command = [*python, "-m", "mdcluster.daemon.main"]
@@ -116,7 +116,7 @@ def test_rolling_upgrade_under_a_mounted_array(lab, commit):
 
 @pytest.mark.kernel("6.12")
 def test_running_arrays_get_error_gates_without_a_resync(lab):
-    """From the last release without gates: a mounted raid1, and a raid10 that all nodes write."""
+    """Upgrade from the last release without error gates, with a mounted raid1 and a busy raid10."""
     arrays = {"files": ("d3", "d4"), "data": ("d1", "d2")}
     cluster, first = VmCluster(lab, ""), lab["node1"]
     lab.fence.mood = Mood.FAILS
@@ -144,7 +144,8 @@ def test_running_arrays_get_error_gates_without_a_resync(lab):
             cluster.writer()
             for array in arrays:
                 cluster.until_running(array, *cluster.daemons)
-            time.sleep(TIMING["election_min_ms"] / 1000)  # until it votes again: see UPGRADE.md
+            # A restarted node withholds its vote for this long (see `UPGRADE.md`).
+            time.sleep(TIMING["election_min_ms"] / 1000)
             load.progress()
         cluster.until(all_gated, "every member has a gate on every node")
         load.progress()

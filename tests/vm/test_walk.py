@@ -1,4 +1,4 @@
-"""A random row of commands and accidents on three guests with real md, under clients."""
+"""A random sequence of commands and faults on three guests with the kernel driver, under load."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def test_nothing_is_lost_whatever_is_typed_and_happens(proof: Proof) -> None:
             walk.mend()
             load.progress()
         finally:
-            print(*walk.told, sep="\n")  # shown when it fails, or by -rP
+            print(*walk.told, sep="\n")  # pytest shows this log after a failure, or with `-rP`.
     images = [proof.cluster.image(disk) for disk in proof.members()]
     assert len(images) >= 2
     assert load.verify(images)

@@ -1,4 +1,4 @@
-"""Hosts that their own watchdog resets, under daemons that do not answer any more."""
+"""Fencing by watchdog: a host is reset when its daemon is frozen or cut off."""
 
 import pytest
 
@@ -8,18 +8,18 @@ from tests.vm.lab import Disk
 LAB = {"nodes": 3, "disks": tuple(Disk(f"d{number}", 24) for number in range(1, 3))}
 CLUSTER = {"watchdog_ms": 12_000}
 RESET_S = 60.0
-"""io_lease_ms + grace_ms + watchdog_ms, the kernel's last feed, and slow guests."""
+"""This covers `io_lease_ms + grace_ms + watchdog_ms`, the kernel's last feed, and slow guests."""
 
 pytestmark = pytest.mark.kernel("6.12")
 
 
 def fenced(proof: Proof, names: list[str]) -> list[str]:
-    """How the dead were ended, as the writer has logged it."""
+    """Return the fencing methods in the `node_fenced` events that these nodes have logged."""
     return [event["how"] for name in names for event in proof.cluster.events(name, "node_fenced")]
 
 
 def test_frozen_daemon_is_reset_with_its_host(proof: Proof) -> None:
-    """Its kernel copies on and writes on, until the watchdog ends it; then it is taken over."""
+    """The kernel keeps copying and writing until the reset, so the takeover must wait for it."""
     cluster = proof.cluster
     proof.fresh(paused=True)
     with proof.load() as load:
@@ -44,7 +44,7 @@ def test_frozen_daemon_is_reset_with_its_host(proof: Proof) -> None:
 
 @pytest.mark.long
 def test_host_that_is_cut_off_is_reset(proof: Proof) -> None:
-    """It gets no lease, feeds its watchdog no more, and is taken for dead after that only."""
+    """Without a lease, the host stops feeding its watchdog. It counts as fenced after the reset."""
     cluster = proof.cluster
     proof.in_sync()
     with proof.load() as load:

@@ -1,6 +1,6 @@
-"""Records the traces of the port on a kernel: `python -m tests.vm.traces --kernel 6.12`.
+"""Record the kernel driver's traces on a real kernel: `python -m tests.vm.traces --kernel 6.12`.
 
-They go into tests/unit/md/traces, from where tests play them again.
+The traces are saved in `tests/unit/md/traces`, where other tests replay them.
 """
 
 import argparse
@@ -17,10 +17,8 @@ RECORDER = ("python", "-B", "-m", "tests.vm.guest.trace_recorder")
 
 
 def record(guest: Guest) -> str:
-    """All traces. A script that hangs costs this guest a boot.
-
-    RuntimeError if too many do.
-    """
+    """Record and return all traces, rebooting the guest after each script that hangs.
+    Raise RuntimeError if the recorder fails or too many scripts hang."""
     text, after = "", ""
     for _ in range(HANGS_MAX):
         guest.run(f"rm -f {TARGET}")
