@@ -1,4 +1,4 @@
-"""What several tests of the embedded driver share."""
+"""The `lab` fixture for tests of the embedded driver."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

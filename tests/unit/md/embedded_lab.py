@@ -1,4 +1,4 @@
-"""The bench for the embedded driver: sparse image files, injected faults, a gate to shut."""
+"""The `Lab` of the embedded driver, with sparse image files and injected faults."""
 
 import asyncio
 from collections.abc import Callable
@@ -22,18 +22,18 @@ from tests.unit.md.port_suite import (
 )
 
 DEADLINE_S = 600
-"""More than any test takes: nothing but `EmbeddedLab.overdue` makes an access late."""
+"""The I/O deadline. It is so long that a request times out only when a test advances the clock."""
 FILES = 9
 SLOT_BYTES = 4096
 
 
 async def reached(freeze: Freeze) -> None:
-    """Wait until an access stands there."""
+    """Wait until a disk access is blocked at `freeze`."""
     assert await asyncio.to_thread(freeze.reached.wait, PATIENCE_S)
 
 
 class EmbeddedLab(PortLab[EmbeddedDriver]):
-    """A driver over image files in `folder`."""
+    """An embedded driver whose members are image files in `folder`."""
 
     holds_wait_for_failures = False
 
@@ -72,19 +72,19 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
         return self._get(device, SLOT_SECTORS[slot] * SECTOR, SLOT_BYTES)
 
     def freeze(self) -> Freeze:
-        """An action that stops accesses; thawed at the end of the test at the latest."""
+        """Return a fault action that blocks disk accesses. `close` thaws it if the test has not."""
         freeze = Freeze()
         self._freezes.append(freeze)
         return freeze
 
     async def overdue(self, freeze: Freeze) -> None:
-        """Wait until what is frozen is all that is under way, and let its deadline pass at once."""
+        """Wait until only the frozen access is in flight, then skip to its deadline."""
         await reached(freeze)
         await until(lambda: self.driver.status(ARRAY).writes_in_flight <= 1)
         self.leap(DEADLINE_S)
 
     def leap(self, seconds: float) -> None:
-        """The time of this test's loop goes on by so much, without anybody waiting for it."""
+        """Advance the event loop's clock by `seconds` without waiting."""
         loop = asyncio.get_running_loop()
         now_s = loop.time
         self._clock.setattr(loop, "time", lambda: now_s() + seconds)
@@ -125,7 +125,7 @@ class EmbeddedLab(PortLab[EmbeddedDriver]):
             self.faults.lift(rule)
 
     async def release(self, device: DeviceId) -> None:
-        """What a commit and its release do."""
+        """Fail a member and unblock writes, as a commit of the failure would."""
         await self.driver.fail(ARRAY, device)
         await self.driver.unblock(ARRAY, device)
         await self.driver.activate(ARRAY)

@@ -1,4 +1,4 @@
-"""Driver tests for the bits that an absent member needs: they reach every member, and stay."""
+"""Driver tests for the bitmap bits that an absent member needs, which every member must keep."""
 
 import os
 from dataclasses import replace
@@ -35,7 +35,7 @@ async def recover(lab, entry):
 class AbsentMemberSuite:
     @pytest.mark.parametrize("holder", [0, 1])
     async def test_a_start_writes_the_own_bits_to_every_member(self, lab, holder):
-        """One member was attached while the array was stopped on this node."""
+        """Only one member has the bits if the other was added while this node's array was down."""
         lab.put_slot(device(holder), 0, b"\x05")
         await lab.start(array(disks=3))
         await out_of_use(lab, device(2))
@@ -45,7 +45,7 @@ class AbsentMemberSuite:
     @pytest.mark.parametrize("new", [REPLACEMENT, SPARE_IN_ROLE], ids=["replacement", "spare"])
     @pytest.mark.parametrize("idle_spare", [False, True], ids=["", "idle_spare"])
     async def test_merged_bits_outlive_the_member_that_had_them(self, lab, new, idle_spare):
-        """A split keeps its role vacant, even beside a spare."""
+        """After `--split`, the split member's role stays vacant even if the array has a spare."""
         await lab.start(array(disks=3))
         lab.put(device(0), 0, os.urandom(SIZE_SECTORS * SECTOR))
         lab.put(device(2), 0, lab.data_of(device(0)))
@@ -68,7 +68,7 @@ class AbsentMemberSuite:
         assert merged == 0b10010
 
         await out_of_use(lab, device(0))
-        await lab.driver.stop(ARRAY)  # clears every bit that md thinks it may
+        await lab.driver.stop(ARRAY)  # This clears every bit that md considers unneeded.
         left = replace(new, state=MemberState.IN_SYNC, replacement=False)
         await lab.start(replace(array(disks=3), members=(left,)))
         back = replace(member(2, MemberState.RECOVERING), by_bitmap=True)

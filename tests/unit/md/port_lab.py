@@ -1,4 +1,4 @@
-"""What the benches of all drivers have in common: a gate to shut, failures reported, members."""
+"""Base class of every driver's `Lab`: a write gate, reported failures and access to the members."""
 
 import asyncio
 from pathlib import Path
@@ -20,7 +20,7 @@ D = TypeVar("D", bound=MdDriver)
 
 
 class PortLab(Generic[D]):
-    """A driver over members that are files in the end; also the listener of its events."""
+    """A driver whose members are backed by files. The lab also receives the driver's events."""
 
     driver: D
     gated = False
@@ -31,11 +31,11 @@ class PortLab(Generic[D]):
         self._changed = asyncio.Event()
 
     def path(self, device: DeviceId) -> str:
-        """What the driver opens."""
+        """Return the path at which the driver opens this member."""
         raise NotImplementedError
 
     def image(self, device: DeviceId) -> Path:
-        """The file in which its bytes are."""
+        """Return the file that backs this member."""
         raise NotImplementedError
 
     def check_gate(self) -> None:

@@ -1,4 +1,4 @@
-"""The md port without a bitmap, for every driver; see port_suite.py."""
+"""Driver tests for arrays without a bitmap. They use the `lab` fixture of `port_suite.py`."""
 
 import asyncio
 import os
@@ -36,7 +36,7 @@ async def write_sets_bit(lab, chunk):
 
 
 async def refused_write(lab, broken):
-    """A write to the first block, once the driver has reported that this member refused it."""
+    """Start a write that fails on member `broken`. Return its task once the driver reports that."""
     reports = lab.failures().count(broken)
     lab.break_writes(broken)
     write = asyncio.create_task(lab.write(0, b"w" * BLOCK))
@@ -49,7 +49,7 @@ async def assert_failed_write_ends_recovery(lab):
     await lab.driver.add(ARRAY, member(2, MemberState.RECOVERING, role=1), lab.path(fresh))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     await lab.driver.limit_sync(ARRAY, HALF)
-    await lab.write(BLOCK, os.urandom(BLOCK))  # It sets the chunk's bit while the disk works.
+    await lab.write(BLOCK, os.urandom(BLOCK))  # This sets the chunk's bit while the disk works.
     write = await refused_write(lab, last)
     await lab.driver.unblock(ARRAY, last)
     await lab.driver.activate(ARRAY)
@@ -79,7 +79,7 @@ class NoBitmapSuite:
     @LEVELS
     @pytest.mark.parametrize("shape", [no_bitmap, array])
     async def test_a_recovery_ends_if_it_took_a_failed_write(self, lab, level, shape):
-        """A bit does not help: it goes when this node stops the array cleanly."""
+        """A bitmap bit would not help, because a clean stop on this node clears it."""
         await lab.start(shape(level))
         await out_of_use(lab, device(1))
         await assert_failed_write_ends_recovery(lab)

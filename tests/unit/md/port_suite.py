@@ -1,7 +1,7 @@
-"""What every md driver has to do: one suite, run against each by a `lab` fixture.
+"""Conformance tests that every md driver must pass.
 
-A driver's test module subclasses :class:`PortSuite` and gives it a fixture `lab`, an async
-:class:`Lab`: how to make members and arrays, to use them, to break them and to look at the members.
+A driver's test module subclasses `PortSuite` and provides a `lab` fixture that implements `Lab`.
+Members are numbered from 0, and `device(n)` returns the UUID of member n.
 """
 
 import asyncio
@@ -21,21 +21,21 @@ from mdcluster.md.raid import Geometry, geometry_of
 ARRAY = ArrayId("0f4c1c63-2a1e-4e0e-9d0a-6b1c7e5a1d20")
 SECTOR = 512
 BLOCK = 4096
-CHUNK_SECTORS = 128  # of the bitmap
+CHUNK_SECTORS = 128  # the size of a bitmap chunk
 DATA_OFFSET_SECTORS = 2048
-SIZE_SECTORS = 4096  # of each member
+SIZE_SECTORS = 4096  # the size of each member's data area
 SLOT_SECTORS = (1024, 1032, 1040)
 PATIENCE_S = 60.0
 
 
 class Lab(Protocol):
-    """A driver and a bench to try it on."""
+    """A driver under test, with the means to do I/O, inject faults and inspect the members."""
 
     @property
     def driver(self) -> MdDriver: ...
 
     async def start(self, state: ArrayState, slot: int = 0) -> None:
-        """Assemble, run and activate with the members that have a file."""
+        """Assemble, run and activate the array. `slot` is this node's bitmap slot."""
 
     async def write(self, offset_bytes: int, data: bytes) -> None: ...
 
@@ -44,10 +44,10 @@ class Lab(Protocol):
     def path(self, device: DeviceId) -> str: ...
 
     def data_of(self, device: DeviceId) -> bytes:
-        """The data area of a member, as it is on it."""
+        """Return a member's data area, read directly from the disk."""
 
     def put(self, device: DeviceId, lo_sectors: int, data: bytes) -> None:
-        """Write into the data area behind the driver's back."""
+        """Write directly to a member's data area, bypassing the driver."""
 
     def slot_of(self, device: DeviceId, slot: int = 0) -> bytes: ...
 
@@ -62,33 +62,32 @@ class Lab(Protocol):
     def shut_gate(self) -> None: ...
 
     async def failure_of(self, device: DeviceId) -> str:
-        """Wait until the driver has reported this member; the reason."""
+        """Wait until the driver reports this member as failed, and return the reason."""
 
     def failures(self) -> list[DeviceId]:
-        """Everything reported so far, in order."""
+        """Return the members that the driver has reported as failed, in order."""
 
     gated: bool
-    """Whether I/O waits at an error gate: reads of that member too, and until `unblock` only."""
+    """Whether members have error gates, which also block reads and end the wait at `unblock`."""
 
     @property
     def holds_wait_for_failures(self) -> bool:
-        """Whether a hold over a failed write returns only once that is released."""
+        """Whether `hold` of a range with a failed write waits until that write is unblocked."""
 
 
 class SectorLab(Lab, Protocol):
-    """One whose members have sectors, as those of the simulator have not."""
+    """A `Lab` whose members have real sectors, unlike the simulator's."""
 
     def break_slot(self, device: DeviceId) -> None:
-        """The second bitmap slot cannot be read."""
+        """Make the member's second bitmap slot unreadable."""
 
 
 def device(number: int) -> DeviceId:
-    """The device UUID of the member with this number."""
     return DeviceId(f"00000000-0000-0000-0000-{number:012d}")
 
 
 def member(number: int, state: MemberState = MemberState.IN_SYNC, role: int = -2) -> Member:
-    """A member; by default its role is its number."""
+    """Return a `Member`. Its role defaults to its number."""
     return Member(
         device(number),
         number,
@@ -100,11 +99,11 @@ def member(number: int, state: MemberState = MemberState.IN_SYNC, role: int = -2
 
 
 THREE_COPIES = 103
-"""In place of a level: raid10 near 3."""
+"""A value for the `level` argument that selects raid10 with three near copies."""
 
 
 def array(level: int = 1, disks: int = 2, chunk_sectors: int = 128) -> ArrayState:
-    """A clean array with `disks` members in sync. level: or THREE_COPIES."""
+    """Return a clean array with `disks` in-sync members. `level` is 1, 10 or `THREE_COPIES`."""
     copies = {10: 2, THREE_COPIES: 3}.get(level, 0)
     return ArrayState(
         uuid=ARRAY,
@@ -129,14 +128,14 @@ def array(level: int = 1, disks: int = 2, chunk_sectors: int = 128) -> ArrayStat
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what no event tells. TimeoutError if it never comes."""
+    """Poll until `condition` is true. Raise TimeoutError after `PATIENCE_S`."""
     async with asyncio.timeout(PATIENCE_S):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.001)
 
 
 async def out_of_use(lab: Lab, member: DeviceId) -> None:
-    """Failed by a commit, released, and removed."""
+    """Fail a member as a commit would, unblock writes, and remove the member."""
     await lab.driver.fail(ARRAY, member)
     await lab.driver.unblock(ARRAY, member)
     await lab.driver.activate(ARRAY)
@@ -144,7 +143,7 @@ async def out_of_use(lab: Lab, member: DeviceId) -> None:
 
 
 def assemble_image(geometry: Geometry, members: dict[int, bytes], copy: int) -> bytes:
-    """The array's content as the first (0) or the last (-1) copy of each piece has it."""
+    """Return the array's contents from the first (`copy` 0) or last (-1) copy of each piece."""
     image = bytearray()
     for piece in geometry.pieces(0, geometry.array_sectors):
         place = piece.copies[copy]
@@ -154,7 +153,7 @@ def assemble_image(geometry: Geometry, members: dict[int, bytes], copy: int) -> 
 
 
 def images(lab: Lab, state: ArrayState) -> tuple[bytes, bytes]:
-    """The array as its first and as its last copies have it."""
+    """Return the array's contents twice: from the first copies, and from the last copies."""
     members = {m.role: lab.data_of(m.device) for m in state.members if m.role >= 0}
     geometry = geometry_of(state)
     return assemble_image(geometry, members, 0), assemble_image(geometry, members, -1)
@@ -164,11 +163,11 @@ SHAPES = [(1, 2), (1, 3), (10, 2), (10, 3), (10, 4), (10, 5), (THREE_COPIES, 4)]
 
 
 CUT = [(10, 3), (10, 5), (THREE_COPIES, 4)]
-"""Shapes whose last row may have copies of a chunk whose others would come next."""
+"""The (level, disks) pairs in which the copies of a chunk can straddle the end of the last row."""
 
 
 class PortSuite:
-    """The port's promises; see mdcluster/md/driver.py."""
+    """Tests of the guarantees that `mdcluster/md/driver.py` documents."""
 
     @pytest.mark.parametrize(("level", "disks"), SHAPES)
     async def test_writes_are_mirrored_and_read_back(
@@ -182,7 +181,7 @@ class PortSuite:
         assert await lab.read(0, length) == data
         assert images(lab, state) == (data, data)
         patch = os.urandom(3 * BLOCK)
-        await lab.write(60 * 1024, patch)  # over the edge of a chunk
+        await lab.write(60 * 1024, patch)  # This write crosses a chunk boundary.
         assert await lab.read(60 * 1024, len(patch)) == patch
         await lab.driver.stop(ARRAY)
         assert lab.driver.arrays() == ()
@@ -227,7 +226,6 @@ class PortSuite:
             assert await lab.read(0, BLOCK) == b"b" * BLOCK
 
     async def test_no_write_in_flight_slips_through_a_failure(self, lab: Lab) -> None:
-        """Not only the first failing write is held."""
         await lab.start(array())
         lab.break_writes(device(1))
         writes = [
@@ -245,7 +243,7 @@ class PortSuite:
         assert lab.failures() == [device(1)]
 
     async def test_fail_by_commit_holds_writes_too(self, lab: Lab) -> None:
-        """Another node's failure: nothing is acknowledged here before the release."""
+        """After another node reports a failure, no write completes here until it is unblocked."""
         await lab.start(array())
         await lab.driver.fail(ARRAY, device(0))
         assert list(lab.driver.in_use) == [device(1)]
@@ -272,7 +270,7 @@ class PortSuite:
         lab.break_writes(device(1))
         write = asyncio.create_task(lab.write(8 * BLOCK * 16, b"b" * BLOCK))
         await lab.failure_of(device(1))
-        await lab.driver.unblock(ARRAY, device(1))  # as the core gives it up
+        await lab.driver.unblock(ARRAY, device(1))  # The core does this when it drops the failure.
         await lab.driver.activate(ARRAY)
         with pytest.raises(OSError, match=r"(no|every) good member|Input/output"):
             await asyncio.wait_for(write, PATIENCE_S)
@@ -282,8 +280,8 @@ class PortSuite:
     async def test_a_write_refused_by_a_member_that_has_the_last_copy_of_other_data(
         self, lab: Lab
     ) -> None:
-        """In a raid10 of three each member shares data with both others. One that stays in use is
-        read by other nodes: a write that it lacks ends in an error, or waits until it has it."""
+        """In a three-disk raid10, the member that refuses the write cannot be failed, and other
+        nodes still read it. So the write must fail, or wait until that member has the data."""
         await lab.start(array(10, 3))
         await out_of_use(lab, device(0))
         chunk_bytes = array(10).chunk_sectors * SECTOR
@@ -323,7 +321,7 @@ class PortSuite:
         assert lab.driver.status(ARRAY).clean
         inside = asyncio.create_task(lab.write(64 * SECTOR, b"i" * BLOCK))
         across = asyncio.create_task(lab.write(120 * SECTOR, b"x" * 2 * BLOCK))
-        await lab.write(48 * SECTOR, b"b" * BLOCK)  # md holds one that ends at lo, too
+        await lab.write(48 * SECTOR, b"b" * BLOCK)  # md also suspends a write that ends at `lo`.
         await lab.write(136 * SECTOR, b"f" * BLOCK)
         assert await lab.read(64 * SECTOR, BLOCK) == bytes(BLOCK)
         assert not inside.done() and not across.done()
@@ -352,7 +350,7 @@ class PortSuite:
         await asyncio.wait_for(held, PATIENCE_S)
 
     async def test_hold_over_a_failed_write_returns_but_is_not_clean(self, lab: Lab) -> None:
-        """A failed, held write may count as drained: whoever holds has to look."""
+        """A blocked, failed write may count as drained, so callers of `hold` must check `clean`."""
         await lab.start(array())
         lab.break_writes(device(1))
         held = asyncio.create_task(lab.write(0, b"b" * BLOCK))
@@ -362,7 +360,7 @@ class PortSuite:
             await asyncio.wait_for(asyncio.shield(hold), PATIENCE_S)
         assert not lab.driver.status(ARRAY).clean
         assert not held.done()
-        with pytest.raises(DriverError, match="pending"):  # by either of them
+        with pytest.raises(DriverError, match="pending"):  # Either of the two calls may raise.
             await lab.driver.start_sync(ARRAY, SyncKind.REPAIR, 0)
             await lab.driver.limit_sync(ARRAY, 1024)
         await lab.driver.stop_sync(ARRAY)
@@ -372,7 +370,7 @@ class PortSuite:
         await asyncio.wait_for(asyncio.gather(held, hold), PATIENCE_S)
 
     async def test_resync_ignores_positions_but_for_the_bitmap(self, lab: Lab) -> None:
-        """No bit, no copying; the bits of [lo, end) first, then windows."""
+        """A resync copies only dirty chunks, so the core sets bits before it copies windows."""
         state = array()
         await lab.start(state)
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))
@@ -396,7 +394,7 @@ class PortSuite:
         await lab.driver.stop_sync(ARRAY)
 
     async def test_what_is_stopped_as_soon_as_it_began_copies_nothing(self, lab: Lab) -> None:
-        """Linux 6.1 overlooks a sync that is told to freeze while its thread is being started."""
+        """Linux 6.1 misses a request to freeze that arrives while the sync thread is starting."""
         await lab.start(array())
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))
         before = lab.data_of(device(1))
@@ -407,7 +405,7 @@ class PortSuite:
         assert lab.data_of(device(1)) == before
 
     async def test_no_sync_begins_above_what_is_dirty(self, lab: Lab) -> None:
-        """md copies from there, where others do not hold their writes."""
+        """md would start at the first dirty chunk, where other nodes have not suspended writes."""
         await lab.start(array())
         await lab.driver.set_bits(ARRAY, 1024, SIZE_SECTORS)
         for kind in (SyncKind.RESYNC, SyncKind.BITMAP):
@@ -442,7 +440,7 @@ class PortSuite:
         await lab.driver.activate(ARRAY)
 
     async def test_a_chunk_that_was_interrupted_is_copied_whole_again(self, lab: Lab) -> None:
-        """Below the position that was reached: the core begins at the start of the chunk."""
+        """The core resumes at the start of the chunk, below the position that the sync reached."""
         await lab.start(array())
         lab.put(device(1), 0, os.urandom(SIZE_SECTORS * SECTOR))
         await lab.driver.set_bits(ARRAY, 0, SIZE_SECTORS)
@@ -464,7 +462,7 @@ class PortSuite:
     async def test_a_resync_without_a_member_leaves_nothing_out(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Some data of a raid10 have one copy left then; what is behind them is copied as well."""
+        """The resync must continue past the raid10 chunks that have only one copy left."""
         state = array(level, disks)
         await lab.start(state)
         await self._release(lab, 1)
@@ -490,7 +488,7 @@ class PortSuite:
         await lab.write(0, b"a" * BLOCK)
 
     async def test_a_spare_stays_one_while_the_others_are_made_equal(self, lab: Lab) -> None:
-        """While the bits of a dead node are copied; md would recover it (remove_and_add_spares)."""
+        """md would recover the spare during a bitmap sync (`remove_and_add_spares`)."""
         await lab.start(array(1, 3))
         spare = member(3, MemberState.SPARE, role=-1)
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
@@ -537,7 +535,7 @@ class PortSuite:
         await lab.start(state)
         for number in range(disks):
             lab.put(device(number), 0, os.urandom(SIZE_SECTORS * SECTOR))
-        lab.put_slot(device(0), 1, bytes(bits))  # the other members never got it: union
+        lab.put_slot(device(0), 1, bytes(bits))  # Bits on a single member must count too.
         first, last = images(lab, state)
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1], SLOT_SECTORS[2]))
         assert lab.slot_of(device(1)) == bytes(bits)
@@ -550,12 +548,13 @@ class PortSuite:
             where = slice(chunk * CHUNK_SECTORS * SECTOR, (chunk + 1) * CHUNK_SECTORS * SECTOR)
             wanted[where] = first[where]
         assert images(lab, state) == (first, bytes(wanted))
-        await until(lambda: lab.driver.next_dirty(ARRAY, 0) == SIZE_SECTORS)  # cleared in time
+        # The driver may clear the copied chunks' bits after a delay.
+        await until(lambda: lab.driver.next_dirty(ARRAY, 0) == SIZE_SECTORS)
 
     async def test_an_unreadable_slot_of_the_last_good_member_has_all_bits(
         self, lab: SectorLab
     ) -> None:
-        """It cannot be failed, and nobody recovers before a dead node's bits are copied."""
+        """That member cannot be failed, and recovery must wait for the dead node's bitmap sync."""
         fresh = member(2, MemberState.RECOVERING, 1)
         await lab.start(array())
         await out_of_use(lab, device(1))
@@ -588,7 +587,7 @@ class PortSuite:
     async def test_check_counts_what_repair_makes_equal(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Whatever the bitmap says; in windows; equal ones first: a dirty cache must not help."""
+        """Both must ignore the bitmap, and read the disks instead of cached, equal data."""
         state = array(level, disks)
         await lab.start(state)
         data = os.urandom(geometry_of(state).array_sectors * SECTOR)
@@ -611,7 +610,7 @@ class PortSuite:
         assert await self._look(lab, SyncKind.CHECK) > 0
 
     async def _look(self, lab: Lab, kind: SyncKind) -> int:
-        """A whole check or repair in windows; how many sectors it found different."""
+        """Run a whole check or repair in windows, and return the number of mismatched sectors."""
         found = 0
         await lab.driver.start_sync(ARRAY, kind, 0)
         for hi in range(1024, SIZE_SECTORS + 1, 1024):
@@ -645,9 +644,10 @@ class PortSuite:
         state = replace(state, members=(*state.members[:1], *state.members[2:], fresh))
         data[: 4 * BLOCK] = b"n" * 4 * BLOCK
         await lab.write(0, b"n" * 4 * BLOCK)
-        assert b"n" * BLOCK in lab.data_of(fresh.device)[: 8 * BLOCK]  # written
+        assert b"n" * BLOCK in lab.data_of(fresh.device)[: 8 * BLOCK]  # The new member gets writes.
         for _ in range(4):
-            assert await lab.read(length // 2, BLOCK) == data[length // 2 :][:BLOCK]  # not read
+            # Reads must avoid the new member, which is still empty at this offset.
+            assert await lab.read(length // 2, BLOCK) == data[length // 2 :][:BLOCK]
         await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
         for hi in range(1024, SIZE_SECTORS + 1, 1024):
             step = await lab.driver.limit_sync(ARRAY, hi)
@@ -661,7 +661,7 @@ class PortSuite:
     async def test_a_spare_takes_the_role_of_a_member_that_is_faulty_still(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """In the commit that says so: the write that failed is held until all have applied it."""
+        """One commit fails the member and activates the spare, while the write is still blocked."""
         await lab.start(array(level, disks))
         spare = member(disks, MemberState.SPARE, role=-1)
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
@@ -688,7 +688,7 @@ class PortSuite:
     async def test_members_recover_first_from_the_first_in_sync_and_to_no_other(
         self, lab: Lab
     ) -> None:
-        """While members in sync differ (bits of a dead node) one is added: it gets the first's."""
+        """In-sync members can differ after a crash. A recovery copies from the first member."""
         await lab.start(array(disks=3))
         other = os.urandom(SIZE_SECTORS * SECTOR)
         lab.put(device(1), 0, other)
@@ -710,7 +710,7 @@ class PortSuite:
     async def test_bits_of_a_dead_node_go_before_a_recovery_and_to_who_recovers(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Its last writes have reached one member only, which is not the first once all are in."""
+        """The dead node's last writes reached one member, which is not pinned after recovery."""
         state = array(level, disks)
         await lab.start(state)
         geometry = geometry_of(state)
@@ -730,7 +730,8 @@ class PortSuite:
                 place = next(copy for copy in piece.copies if copy.role)
                 lab.put(device(place.role), place.offset_sectors, new)
         for chunk, noted_by in zip(dirty, (fresh.device, device(1), device(1)), strict=True):
-            bits = bytearray(lab.slot_of(noted_by, 1))  # the first reached who recovers alone
+            # The first chunk's bit has reached only the recovering member.
+            bits = bytearray(lab.slot_of(noted_by, 1))
             bits[chunk // 8] |= 1 << chunk % 8
             lab.put_slot(noted_by, 1, bytes(bits))
         await lab.driver.merge_bits(ARRAY, (SLOT_SECTORS[1],))
@@ -751,7 +752,7 @@ class PortSuite:
     async def test_a_replacement_stands_beside_the_old_one(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Both are written; the old one is read until the new one is taken in, and then goes."""
+        """Both members get writes, and the old member stays in sync until `take_in` of the new."""
         state = array(level, disks)
         await lab.start(state)
         length = geometry_of(state).array_sectors * SECTOR
@@ -759,7 +760,7 @@ class PortSuite:
         await lab.write(0, bytes(data))
         new = replace(member(disks, MemberState.RECOVERING, role=0), replacement=True)
         await lab.driver.add(ARRAY, new, lab.path(new.device))
-        with pytest.raises(DriverError):  # one is enough
+        with pytest.raises(DriverError):  # A role can have only one replacement.
             other = replace(member(disks + 1, MemberState.RECOVERING, role=0), replacement=True)
             await lab.driver.add(ARRAY, other, lab.path(other.device))
         data[: 4 * BLOCK] = b"n" * 4 * BLOCK
@@ -772,7 +773,7 @@ class PortSuite:
             assert step.planned_sectors == step.copied_sectors > 0
         await lab.driver.stop_sync(ARRAY)
         data[-BLOCK:] = b"l" * BLOCK
-        await lab.write(length - BLOCK, b"l" * BLOCK)  # others read the old one still
+        await lab.write(length - BLOCK, b"l" * BLOCK)  # Other nodes still read the old member.
         assert lab.data_of(device(0)) == lab.data_of(new.device)
         old = next(m for m in lab.driver.status(ARRAY).members if m.device == device(0))
         assert old.in_sync and not old.faulty
@@ -804,7 +805,7 @@ class PortSuite:
         await out_of_use(lab, device(0))
         assert lab.data_of(spare.device) == lab.data_of(new.device) == bytes(data)
         assert all(m.in_sync for m in lab.driver.status(ARRAY).members)
-        assert lab.failures() == []  # whatever the driver had to do
+        assert lab.failures() == []  # The driver's own state changes must not count as failures.
 
     async def test_a_replacement_goes_on_when_the_old_one_fails(self, lab: Lab) -> None:
         await lab.start(array())
@@ -860,7 +861,7 @@ class PortSuite:
     async def test_re_add_in_windows_that_end_where_nothing_is_dirty(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """Linux 6.1 would not come back from such a window of a raid10."""
+        """Linux 6.1 would hang in such a window of a raid10."""
         state = array(level, disks)
         length = geometry_of(state).array_sectors * SECTOR
         missed = os.urandom(disks * CHUNK_SECTORS * SECTOR)
@@ -885,7 +886,7 @@ class PortSuite:
     async def test_windows_that_are_smaller_than_the_chunks_of_the_bitmap(
         self, lab: Lab, level: int, kind: SyncKind
     ) -> None:
-        """As on large disks. md leaps over a clean chunk, whatever its limit: here to the end."""
+        """Large disks have such chunks. md skips a clean chunk even if that passes the limit."""
         chunk_sectors, window_sectors = SIZE_SECTORS // 4, 3 * CHUNK_SECTORS
         await lab.start(replace(array(level), bitmap_chunk_sectors=chunk_sectors))
         if kind is SyncKind.RECOVER:
@@ -907,7 +908,7 @@ class PortSuite:
         assert lab.data_of(device(1)) == data
 
     async def test_more_roles_then_fewer(self, lab: Lab) -> None:
-        """raid1: members close ranks and nothing is lost; see core/rules/reshape.py."""
+        """A raid1 compacts its roles without losing data (`core/rules/reshape.py`)."""
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)
         await lab.driver.set_raid_disks(ARRAY, 3)
@@ -918,11 +919,11 @@ class PortSuite:
         await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
         await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
         with pytest.raises(DriverError):
-            await lab.driver.set_raid_disks(ARRAY, 4)  # during a sync
+            await lab.driver.set_raid_disks(ARRAY, 4)  # A sync is running.
         await lab.driver.stop_sync(ARRAY)
         await lab.driver.take_in(ARRAY, [fresh.device])
         with pytest.raises(DriverError):
-            await lab.driver.set_raid_disks(ARRAY, 2)  # three are in use
+            await lab.driver.set_raid_disks(ARRAY, 2)  # Three members are in use.
         await out_of_use(lab, device(0))
         await lab.driver.set_raid_disks(ARRAY, 2)
         status = lab.driver.status(ARRAY)
@@ -935,7 +936,7 @@ class PortSuite:
 
     @pytest.mark.parametrize("vacant", ["new", "left"])
     async def test_a_spare_leaves_while_a_role_is_vacant(self, lab: Lab, vacant: str) -> None:
-        """To come back with that role, for one; nothing else may give it to it."""
+        """md must not give the vacant role to the spare by itself. Only `add` assigns a role."""
         await lab.start(array())
         spare = member(2, MemberState.SPARE, role=-1)
         await lab.driver.add(ARRAY, spare, lab.path(spare.device))
@@ -992,7 +993,7 @@ class PortSuite:
     async def test_what_is_cut_off_is_hidden_first_and_given_up_later(
         self, lab: Lab, level: int, disks: int
     ) -> None:
-        """With a member missing, whose bits stay; then it grows again, and nothing was lost."""
+        """A missing member's bits must survive the shrink, and growing again must lose no data."""
         half, large = SIZE_SECTORS // 2, array(level, disks)
         small = replace(large, size_sectors=half)
         end = geometry_of(small).array_sectors * SECTOR
@@ -1018,7 +1019,7 @@ class PortSuite:
         assert await lab.read(end, len(data) - end) == data[end:]
 
     async def _come_back(self, lab: Lab, size_sectors: int) -> None:
-        """By the bitmap."""
+        """Re-add member 0 and recover it from the bitmap."""
         await lab.driver.remove(ARRAY, device(0))
         back = replace(member(0, MemberState.RECOVERING), by_bitmap=True)
         await lab.driver.add(ARRAY, back, lab.path(back.device))
@@ -1028,7 +1029,7 @@ class PortSuite:
         await lab.driver.take_in(ARRAY, [device(0)])
 
     async def _resync(self, lab: Lab, lo_sectors: int) -> None:
-        """By position, as the core does: bits first."""
+        """Resync from `lo_sectors` to the end. Set the bits first, as the core does."""
         await lab.driver.set_bits(ARRAY, lo_sectors, SIZE_SECTORS)
         await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, lo_sectors)
         step = await lab.driver.limit_sync(ARRAY, SIZE_SECTORS)
@@ -1043,7 +1044,7 @@ class PortSuite:
         assert lab.driver.status(ARRAY) == before
 
     async def test_a_size_to_come_is_not_shown(self, lab: Lab) -> None:
-        """Started while not every node has the size: only what all have is shown."""
+        """An array that starts during a resize exposes only the size that all nodes have."""
         half = SIZE_SECTORS // 2
         await lab.start(replace(array(), former_sectors=half))
         with pytest.raises(OSError):
@@ -1054,7 +1055,7 @@ class PortSuite:
     async def test_read_only_for_a_while(self, lab: Lab) -> None:
         await lab.start(array())
         await lab.write(0, b"a" * BLOCK)
-        for _ in range(2):  # the same again does nothing
+        for _ in range(2):  # The call is idempotent.
             await lab.driver.set_read_only(ARRAY, True)
         assert lab.driver.status(ARRAY).shut
         with pytest.raises(OSError):

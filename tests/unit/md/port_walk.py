@@ -1,7 +1,7 @@
-"""Any changes in a row, as administrators make them: each committed state is carried out by the
-plan, and the driver has to follow wherever that leads. Writes go on all the time.
+"""A random walk of administrative changes on one driver, with writes in between.
 
-What is checked after each: nothing is left to do, and every member in sync holds every write.
+Each committed state is applied through `plan`. After each step, a new plan must be empty, and
+every in-sync member must hold every write.
 """
 
 import os
@@ -60,13 +60,13 @@ SEEDS = int(os.environ.get("MDCLUSTER_WALKS", "2"))
 
 
 class Walk:
-    """One array, from `begin` on; `step` makes a change, or copies what is due."""
+    """A walk on one array. After `begin`, each `step` makes a change or runs a pending sync."""
 
     def __init__(self, lab: "Lab", level: int, disks: int, seed: int) -> None:
         self.random = random.Random(seed)
         self.done: list[str] = []
         self._lab = lab
-        # Chunks of the bitmap that are smaller than a window, and larger, as on large disks.
+        # The seed picks bitmap chunks smaller than a window or, as on large disks, larger.
         state = replace(array(level, disks), bitmap_chunk_sectors=(128, 1024)[seed % 2])
         self._state = replace(state, running=(ME,), slots=(Slot(0, ME, stay=1),), stays=1)
         self._data = bytearray(geometry_of(state).array_sectors * SECTOR)
@@ -86,7 +86,7 @@ class Walk:
             await self._commit(change)
         await self._use()
 
-    # --- changes -------------------------------------------------------------------------------
+    # --- Committing and applying changes -------------------------------------------------------
 
     def _devices(self) -> list[DeviceId]:
         return list(self._paths)
@@ -107,7 +107,7 @@ class Walk:
         ]
 
     async def _away_and_back(self) -> None:
-        """Three changes of the same member, which hardly ever come in a row by chance."""
+        """Fail, remove and re-add one member. Random choice would rarely give this sequence."""
         one = self.random.choice(self._state.in_sync).device
         await self._commit(FailMember(ARRAY, one, "asked for"))
         await self._commit(RemoveMember(ARRAY, one))
@@ -126,7 +126,7 @@ class Walk:
         driver = self._lab.driver
         self._state = state
         if ARRAY not in driver.arrays():
-            self._zero(state.slot_of(ME))  # each stay has a slot for itself
+            self._zero(state.slot_of(ME))  # A node starts with an empty slot each time it joins.
         await carry_out(driver, self._plan())
         assert self._plan() == ()
         if ARRAY in driver.arrays():
@@ -143,16 +143,15 @@ class Walk:
         return plan(status, self._state, ME, self._paths, slot_offset_sectors=at)
 
     def _zero(self, slot: Slot | None) -> None:
-        """On all members that are of use."""
         if slot is not None:
             at = _offset_sectors(slot) - DATA_OFFSET_SECTORS
             for member in self._state.writable:
                 self._lab.put(member.device, at, bytes(BLOCK))
 
-    # --- copying and using ---------------------------------------------------------------------
+    # --- Syncs and application I/O -------------------------------------------------------------
 
     async def _copy(self) -> None:
-        """A pass, to its end or to some checkpoint."""
+        """Run the pending sync to its end or to a random checkpoint."""
         driver = self._lab.driver
         if (kind := needs_sync(self._state)) is not None:
             await self._commit(BeginSync(ARRAY, kind))
@@ -165,7 +164,7 @@ class Walk:
             await driver.merge_bits(ARRAY, tuple(map(_offset_sectors, dirty)))
         at = 0 if by_bitmap else sync.position_sectors
         if sync.kind is SyncKind.BITMAP and not redundant(self._state):
-            at = SIZE_SECTORS  # there is nothing to copy it to
+            at = SIZE_SECTORS  # No member has a second copy to update.
         else:
             await driver.start_sync(ARRAY, sync.kind, at)
         while at < SIZE_SECTORS and self.random.random() < 0.9:
@@ -181,7 +180,7 @@ class Walk:
             await self._commit(Checkpoint(ARRAY, sync.serial, at))
 
     async def _use(self) -> None:
-        """Write somewhere, and look at all of it."""
+        """Write at a random offset, then verify the whole array and every in-sync copy."""
         if not self._state.active:
             return
         if not self._state.readonly:
@@ -204,7 +203,7 @@ def _offset_sectors(slot: Slot) -> int:
 
 
 class WalkSuite:
-    """For a driver's test module, which gives it the fixture `lab`; MDCLUSTER_WALKS: how many."""
+    """Random walks on a driver's `lab` fixture. `MDCLUSTER_WALKS` sets the number of seeds."""
 
     @pytest.mark.parametrize("seed", range(SEEDS))
     @pytest.mark.parametrize(("level", "disks"), [(1, 2), (10, 3), (10, 4)])

@@ -1,6 +1,6 @@
-"""Disks that several hosts share, and what is known of the data on them: for random worlds.
+"""Shared disks for the random tests of `test_shared_disks.py`, and a model of their data.
 
-A sector is one number, repeated, which no other write ever has.
+Each write has a unique number, and fills its sectors by repeating that number.
 """
 
 import itertools
@@ -13,7 +13,7 @@ from tests.unit.md.port_suite import BLOCK, DATA_OFFSET_SECTORS, SECTOR, SLOT_SE
 
 
 def content(numbers: Iterable[int]) -> bytes:
-    """As many sectors."""
+    """Return one sector for each number, filled with that number."""
     return b"".join(number.to_bytes(8, "little") * (SECTOR // 8) for number in numbers)
 
 
@@ -22,12 +22,12 @@ def numbers_in(data: bytes | memoryview) -> list[int]:
 
 
 def slot_at(index: int) -> int:
-    """Where a bitmap slot begins, in sectors."""
+    """Return the offset of a bitmap slot, in sectors."""
     return SLOT_SECTORS[0] + index * BLOCK // SECTOR
 
 
 class Disks:
-    """Image files, accessed behind the back of every driver."""
+    """Image files that the test accesses directly, bypassing the drivers."""
 
     def __init__(self, folder: Path, count: int, size_sectors: int) -> None:
         self.paths = {device(n): str(folder / f"{n}.img") for n in range(count)}
@@ -38,7 +38,7 @@ class Disks:
             self.put(disk, 0, [0] * size_sectors)
 
     def number(self) -> int:
-        """One that was never written."""
+        """Return a write number that has not been used yet."""
         return next(self._numbers)
 
     def get(self, disk: DeviceId, at_sectors: int, length_sectors: int) -> list[int]:
@@ -52,7 +52,7 @@ class Disks:
             file.write(content(numbers))
 
     def fill(self, disk: DeviceId) -> None:
-        """With what no other one has."""
+        """Fill a disk's data area with a number that no other disk has."""
         self.put(disk, 0, [self.number()] * self._size_sectors)
 
     def zero_slot(self, state: ArrayState, index: int) -> None:
@@ -60,7 +60,7 @@ class Disks:
             self.put(member.device, slot_at(index) - DATA_OFFSET_SECTORS, [0] * (BLOCK // SECTOR))
 
     def copies(self, state: ArrayState) -> list[dict[DeviceId, int]]:
-        """What the members in sync have of each sector of the array, first who is read first."""
+        """Return each array sector's number on each in-sync member, with the pinned copy first."""
         disks = {m.role: m.device for m in state.in_sync}
         data = {role: self.get(disk, 0, self._size_sectors) for role, disk in disks.items()}
         geometry = geometry_of(state)
@@ -72,45 +72,45 @@ class Disks:
 
 
 class Known:
-    """What each sector may be read as, and what else a copy of it may hold: a write that was cut
-    short, or whatever stood there before the first resync."""
+    """The numbers that a read of each sector may return, and the numbers that its copies may hold.
+    Copies may differ after an interrupted write, and before the initial resync."""
 
     def __init__(self, copies: list[dict[DeviceId, int]]) -> None:
         self._held = [frozenset(sector.values()) for sector in copies]
         self._read = [frozenset([next(iter(sector.values()))]) for sector in copies]
         self.busy: set[int] = set()
-        """Somebody writes there, or waits to."""
+        """The sectors with a write in flight or waiting."""
 
     def __len__(self) -> int:
         return len(self._read)
 
     def written(self, sectors: Iterable[int], number: int) -> None:
-        """It was said to be done: nothing else is read ever again."""
+        """Record an acknowledged write. Reads must never return older data again."""
         for sector in sectors:
             self._held[sector] = self._read[sector] = frozenset({number})
 
     def cut_short(self, sectors: Iterable[int], number: int) -> None:
-        """Who was writing this is dead, and was told nothing."""
+        """Record an unacknowledged write of a dead host. Reads may return the old or new data."""
         for sector in sectors:
             self._held[sector] |= {number}
             self._read[sector] |= {number}
 
     def read(self, numbers: list[int], busy: set[int]) -> None:
-        """Once read, always read."""
+        """Check a read of the whole array. Later reads must return the same data."""
         for sector in set(range(len(numbers))) - busy:
             found, may = numbers[sector], self._read[sector]
             assert found in may, f"sector {sector} was {set(may)} and is {found}"
             self._read[sector] = frozenset({found})
 
     def members_left(self, copies: list[dict[DeviceId, int]], state: ArrayState) -> None:
-        """Reads may change, once, where the member that was read is in use no more."""
+        """Allow reads to change once in sectors whose pinned copy is no longer in sync."""
         in_sync = {member.device for member in state.in_sync}
         for sector, before in enumerate(copies):
             if next(iter(before)) not in in_sync:
                 self._read[sector] = self._held[sector]
 
     def made_equal(self, copies: list[dict[DeviceId, int]]) -> None:
-        """Nothing is left to be copied."""
+        """Check that all copies are equal and match earlier reads. No sync may be pending."""
         for sector in set(range(len(copies))) - self.busy:
             found = set(copies[sector].values())
             assert len(found) == 1, f"sector {sector} differs: {copies[sector]}"

@@ -1,7 +1,7 @@
-"""Hosts that share disks: each with a real driver and the core's parts of a pass, but no network.
+"""Hosts on shared disks, each with an embedded driver and the core's sync logic, but no network.
 
-What is committed is applied by all, then released. Effects are carried out one by one, so that
-anything may happen between any two; as mdcluster.runtime.executor does it.
+All hosts apply a commit and then unblock writes. Effects run one at a time, as in
+`mdcluster.runtime.executor`, so that a test can inject any event between two effects.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ LIMITS = SyncLimits(window_min_sectors=128, window_max_sectors=256, window_start
 
 
 class Host:
-    """One life of a node."""
+    """One incarnation of a node."""
 
     def __init__(self, node: str, boot: int, folder: Path) -> None:
         self.life = Life(NodeId(node), f"boot{boot}")
@@ -87,7 +87,7 @@ class Host:
             disks.zero_slot(state, effect.index)
             now.on_slot_zeroed(SlotZeroed(ARRAY, effect.life, ""))
         elif isinstance(effect, e.StartSync):
-            with suppress(DriverError):  # the first LimitSync tells
+            with suppress(DriverError):  # The first `LimitSync` reports the error.
                 await driver.start_sync(ARRAY, effect.kind, effect.position_sectors)
         elif isinstance(effect, e.LimitSync):
             now.on_sync_reached(await self._copy(effect))
@@ -109,7 +109,7 @@ class Host:
 
 
 class Hosts:
-    """All that live, the array that they run, and what is known of its data."""
+    """The live hosts, the committed state of their array, and the model of its data."""
 
     def __init__(self, folder: Path, disks: Disks, state: ArrayState, rng: random.Random) -> None:
         self.state, self.disks, self.rng = state, disks, rng
@@ -125,7 +125,7 @@ class Hosts:
     def runners(self) -> list[Host]:
         return [host for host in self.alive if host.runs]
 
-    # --- states --------------------------------------------------------------------------------
+    # --- Joins and commits ---------------------------------------------------------------------
 
     def boot(self, node: str) -> Host:
         self._boots += 1
@@ -135,7 +135,7 @@ class Hosts:
         return self.alive[-1]
 
     async def join(self, host: Host) -> None:
-        """It writes as soon as it runs the array: nothing may be copied meanwhile."""
+        """Let `host` run the array once the sync is idle, since the host may write at once."""
         now = self.writer.now
         if now is not None:
             now.suspend("a node joins")
@@ -145,7 +145,7 @@ class Hosts:
             now.resume("a node joins")
 
     async def commit(self, change: ArrayChange) -> bool:
-        """Whether it was possible, and changed anything."""
+        """Commit and apply `change`. Return False if it is refused or changes nothing."""
         if isinstance(change, SetPaused) and change.on and has_bits_of_others(self.state):
             return False
         before = state = self.state
@@ -170,7 +170,7 @@ class Hosts:
         return True
 
     def _checkpoint(self, change: ArrayChange) -> list[Checkpoint]:
-        """As mdcluster.core.leader.evaluation."""
+        """Return the checkpoint that `mdcluster.core.leader.evaluation` would add to `change`."""
         sync, now = self.state.sync, self.writer.now
         if sync is None or not isinstance(change, SetPaused | EndLife):
             return []
@@ -200,7 +200,7 @@ class Hosts:
         await host.driver.pin_reads(ARRAY, must_pin(self.state, frozenset()))
 
     def _everywhere(self) -> None:
-        """As mdcluster.core.leader.keeper."""
+        """Pass the new state to the sync and the hosts, as `mdcluster.core.leader.keeper` does."""
         now, others = self.writer.now, set(self.state.running) - {self.writer.life}
         if now is not None:
             for life in sorted(now.others - others):
@@ -211,10 +211,10 @@ class Hosts:
         for host in self.alive:
             host.holds.on_state(self.state)
 
-    # --- passes --------------------------------------------------------------------------------
+    # --- Running syncs -------------------------------------------------------------------------
 
     async def step(self) -> bool:
-        """The next effect, commit, pass or moment; False if there is none."""
+        """Run the next commit, effect, sync or timer. Return False if there is nothing to do."""
         self._collect()
         if self._proposals:
             await self.commit(self._proposals.pop(0))
@@ -230,7 +230,7 @@ class Hosts:
         return True
 
     def _collect(self) -> None:
-        """Messages arrive at once, other effects wait for their turn."""
+        """Deliver messages at once, and queue the other effects for `step`."""
         nodes = {host.life.node: host for host in self.alive}
         while sent := [(host, x) for host in self.alive for x in host.env.take_effects()]:
             for host, effect in sent:
@@ -273,7 +273,7 @@ class Hosts:
             now.on_timer(key)
 
     async def hand_over(self) -> None:
-        """Nothing is copied any more when the next one begins."""
+        """Stop the writer's sync completely, then transfer the writer role to a random host."""
         old, now = self.writer, self.writer.now
         if now is not None:
             now.stop()
@@ -289,23 +289,23 @@ class Hosts:
         self._term, self._began = self._term + 1, 0
         self._proposals.clear()
 
-    # --- applications --------------------------------------------------------------------------
+    # --- Application I/O -----------------------------------------------------------------------
 
     async def read(self, host: Host) -> None:
-        """All of it."""
+        """Read the whole array on `host`, and check the data against the model."""
         busy = set(self.known.busy)
         data = await host.driver.backend(ARRAY).read(0, len(self.known) * SECTOR)
         self.known.read(numbers_in(data), busy | self.known.busy)
 
     async def write(self, host: Host) -> None:
-        """Somewhere; it is done on return, or waits."""
+        """Start a write at a random offset, and return once it has completed or is blocked."""
         sectors = self._somewhere()
         self.known.busy |= set(sectors)
         host.writes.add(asyncio.create_task(self._write(host, sectors, self.disks.number())))
         await self.settle()
 
     def _somewhere(self) -> range:
-        """A few blocks that nobody writes to."""
+        """Return a random range of a few blocks that have no write in progress."""
         block = BLOCK // SECTOR
         free = [at for at in range(0, len(self.known), block) if at not in self.known.busy]
         lo = hi = self.rng.choice(free)
@@ -325,7 +325,7 @@ class Hosts:
             self.known.busy -= set(sectors)
 
     async def settle(self) -> None:
-        """Until each write is done, or waits for a hold or a release."""
+        """Wait until each write has completed, is suspended, or is blocked by a failure."""
 
         def settled() -> bool:
             writes = [host.driver.backend(ARRAY).writes for host in self.runners]
@@ -335,10 +335,10 @@ class Hosts:
             await asyncio.sleep(0)
             await until(settled)
 
-    # --- the end of a life ---------------------------------------------------------------------
+    # --- Host crashes --------------------------------------------------------------------------
 
     async def power_cut(self, host: Host) -> None:
-        """In the middle of writes, perhaps of a window. The others notice, and pin their reads."""
+        """Crash `host` in the middle of writes or a sync window. The survivors pin their reads."""
         self.done.append(f"{host.life} dies")
         if host.runs and host.queue and isinstance(host.queue[0], e.LimitSync):
             self._refuse(host, 0.5, Purpose.COPY)
@@ -361,7 +361,7 @@ class Hosts:
             host.faults.before(path, refuse, direction=Direction.WRITE, purpose=purpose)
 
     async def _tear(self, host: Host) -> None:
-        """A write is made whole, then undone on some members, or in part: nobody was told of it."""
+        """Simulate a torn write: run it, then restore old data in random sectors of each copy."""
         array, sectors, number = host.driver.backend(ARRAY), self._somewhere(), self.disks.number()
         places = [
             (member.entry.device, copy.offset_sectors, piece.length_sectors)
@@ -375,14 +375,14 @@ class Hosts:
         await self.settle()
         self.known.cut_short(sectors, number)
         if not task.done():
-            task.cancel()  # it waits; perhaps for the release of a failure, and is there already
+            task.cancel()  # The write is waiting. If a failure blocks it, it is already on disk.
             return
         for (disk, at, _), old in zip(places, before, strict=True):
             kept = self.rng.choice((0, 0.5, 1))
             self.disks.put(disk, at, [number if self.rng.random() < kept else n for n in old])
 
     async def bury(self) -> None:
-        """The dead are fenced; the writer, perhaps a new one, commits that they have ended."""
+        """Commit the end of each crashed incarnation, after replacing the writer if it crashed."""
         if self.writer not in self.alive:
             self._lead(self.rng.choice(self.alive or [self.boot("node0")]))
         lives = {host.life for host in self.alive}

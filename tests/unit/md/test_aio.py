@@ -1,4 +1,4 @@
-"""Small requests of a member that go to the kernel together."""
+"""Tests of submitting a member's small requests to the kernel in batches (Linux AIO)."""
 
 import asyncio
 import errno
@@ -18,7 +18,7 @@ BLOCK, BLOCKS = 4096, 40
 
 @pytest.fixture
 def batches(monkeypatch):
-    """Their sizes. Threads start only when the event loop has queued all that it can."""
+    """Record the size of each batch. I/O threads start only after the loop has queued its work."""
     sizes, run, spawn = [], aio.Context.run, io_threads.spawn
 
     def counted(context, transfers):
@@ -28,7 +28,7 @@ def batches(monkeypatch):
     def spawn_later(work):
         try:
             asyncio.get_running_loop().call_soon(spawn, work)
-        except RuntimeError:  # an I/O thread wakes the next
+        except RuntimeError:  # The caller is an I/O thread, which has no event loop.
             spawn(work)
 
     monkeypatch.setattr(aio.Context, "run", counted)

@@ -1,4 +1,4 @@
-"""The embedded driver against the port's suite."""
+"""The driver conformance tests, run on the embedded driver."""
 
 from dataclasses import replace
 
@@ -12,11 +12,11 @@ from tests.unit.md.port_walk import WalkSuite
 
 
 class TestEmbedded(PortSuite, WalkSuite, NoBitmapSuite, AbsentMemberSuite):
-    """All of the port."""
+    """All driver test suites, with the `lab` fixture of `conftest.py`."""
 
 
 async def test_plans_are_carried_out_by_the_real_driver(lab: EmbeddedLab) -> None:
-    """Start, fail, replace, recover, take in, stop; after each step nothing is left to do."""
+    """Start, fail, replace, recover and stop. After each step, a new plan must be empty."""
     me = Life(NodeId("me"), "boot")
     paths = {device(number): lab.path(device(number)) for number in range(4)}
     state = replace(array(), running=(me,))

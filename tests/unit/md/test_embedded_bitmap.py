@@ -1,4 +1,4 @@
-"""The bitmap slot by itself, over a writer that the test lets go on or fail."""
+"""Tests of `SlotBitmap` on a fake disk whose writes the test can delay or fail."""
 
 import asyncio
 import errno
@@ -16,7 +16,7 @@ COVERED = 300 * CHUNK - 5
 
 
 class Disk:
-    """A slot as the members have it."""
+    """The on-disk bitmap slot. Writes wait for `go`, and fail while `error` is set."""
 
     def __init__(self) -> None:
         self.bits = bytearray(4096)
@@ -99,7 +99,7 @@ async def test_what_a_write_missed_is_needed_until_copied() -> None:
     assert disk.set_chunks == [2, 3]
     assert list(bitmap.needed(0, COVERED)) == [(2 * CHUNK, 4 * CHUNK)]
     assert list(bitmap.needed(3 * CHUNK + 1, COVERED)) == [(3 * CHUNK + 1, 4 * CHUNK)]
-    bitmap.copied(0, 3 * CHUNK + 64)  # the fourth chunk only in part
+    bitmap.copied(0, 3 * CHUNK + 64)  # This covers only part of the fourth chunk.
     assert list(bitmap.needed(0, COVERED)) == [(3 * CHUNK, 4 * CHUNK)]
     bitmap.copied(3 * CHUNK + 64, 4 * CHUNK)
     await bitmap.clear_idle(all_idle=True)
@@ -124,7 +124,7 @@ async def test_the_last_chunk_is_cut_at_the_end() -> None:
     assert list(bitmap.needed(0, COVERED)) == [(299 * CHUNK, COVERED)]
     bitmap.copied(299 * CHUNK, COVERED)
     assert not bitmap.any_needed()
-    await bitmap.merge(b"\xff" * 4096)  # garbage behind the last chunk is not taken over
+    await bitmap.merge(b"\xff" * 4096)  # Bits beyond the last chunk must be ignored.
     assert disk.set_chunks == list(range(300))
     assert not raw.are_set(disk.bits, 300, 301)
     await bitmap.close()
@@ -186,7 +186,7 @@ async def test_what_a_sync_copied_is_cleared_at_once_but_not_what_was_written_la
 async def test_what_is_written_while_the_members_flush_keeps_its_bit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """However long they take: it may be in the cache of one of them only."""
+    """However long the flush takes, the new write may still be in a member's volatile cache."""
     disk, loop = Disk(), asyncio.get_running_loop()
 
     def leap() -> None:
@@ -230,7 +230,7 @@ async def test_what_is_written_while_one_clearing_flushes_is_left_to_the_next() 
 
 
 async def test_bits_of_a_large_array_are_cleared_in_no_time() -> None:
-    """8 TiB were copied while a member was missing. The leases of this node run out in 500 ms."""
+    """Clearing the bits of 8 TiB must not stall the event loop, as leases expire in 500 ms."""
     disk, count = Disk(), 4 * 1024 * 1024
     disk.bits, disk.clearing = bytearray(count // 8), False
     bitmap = SlotBitmap(count * CHUNK, CHUNK, count // 8, disk.write, disk.may_clear, 60)

@@ -1,5 +1,5 @@
-"""NBD clients of a running array. What one has asked for dies with it, unless the array has
-admitted it: whoever comes next, here or on another node, has read and written since."""
+"""Tests of NBD clients that die. A request that the array has not yet admitted must be dropped,
+because it could overwrite the newer data of another client or node."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -49,15 +49,15 @@ async def test_a_held_write_ends_with_its_client(lab: EmbeddedLab) -> None:
     await client.read(0, BLOCK)
     await killed(client, write)
     for number in (0, 1):
-        lab.put(device(number), 0, b"y" * BLOCK)  # by another node, where its work goes on
+        lab.put(device(number), 0, b"y" * BLOCK)  # The application continues on another node.
     await lab.driver.hold_all(ARRAY, False)
     await until(lambda: lab.driver.status(ARRAY).openers == 0)
     assert lab.data_of(device(0))[:BLOCK] == lab.data_of(device(1))[:BLOCK] == b"y" * BLOCK
 
 
 async def test_what_was_not_even_read_ends_with_its_client(lab: EmbeddedLab) -> None:
-    """The server reads no more of a connection than it takes on. The kernel's client sends such a
-    request again, on another connection."""
+    """At its request limit, the server stops reading a connection. The kernel's NBD client resends
+    the unread request on another connection."""
     await lab.start(array())
     await lab.driver.hold(ARRAY, 0, 1024)
     free = 1024 * SECTOR
@@ -77,7 +77,7 @@ async def test_what_was_not_even_read_ends_with_its_client(lab: EmbeddedLab) -> 
 async def test_what_a_client_writes_is_copied_nowhere(
     lab: EmbeddedLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many held writes go on at once: copies of all would keep the event loop from everything."""
+    """Many suspended writes resume at once. Copying their buffers would stall the event loop."""
     copied: list[bool] = []
 
     def aligned(data: bytes | memoryview) -> memoryview:

@@ -1,4 +1,4 @@
-"""What the embedded driver does when members fail, hang, or the world is frozen at a bad moment."""
+"""Tests of the embedded driver with members that fail or hang, and I/O paused at key points."""
 
 import asyncio
 import errno
@@ -30,7 +30,7 @@ from tests.unit.md.port_suite import (
     until,
 )
 
-# --- the bitmap ---------------------------------------------------------------------------
+# --- The write-intent bitmap --------------------------------------------------------------
 
 
 async def test_bits_are_on_disk_before_data_is_written(lab: EmbeddedLab) -> None:
@@ -122,7 +122,7 @@ async def test_a_failing_bitmap_write_fails_the_member_and_holds_the_write(
 async def test_an_image_that_was_cut_or_removed_is_a_disk_that_vanished(
     lab: EmbeddedLab, how: str
 ) -> None:
-    """A write would lengthen it again, with zeros where data were."""
+    """A write would extend a truncated file again, with zeros in place of the lost data."""
     await lab.start(array())
     path = Path(lab.path(device(1)))
     if how == "cut":
@@ -147,7 +147,7 @@ async def test_a_new_member_has_the_bits(lab: EmbeddedLab) -> None:
     assert lab.slot_of(device(4)) == lab.slot_of(device(0)) != bytes(4096)
 
 
-# --- holding ------------------------------------------------------------------------------
+# --- Blocked and suspended writes ---------------------------------------------------------
 
 
 async def test_activate_releases_nothing_while_a_member_is_blocked(lab: EmbeddedLab) -> None:
@@ -171,7 +171,7 @@ async def test_activate_releases_nothing_while_a_member_is_blocked(lab: Embedded
 async def test_a_write_on_its_way_when_its_member_is_failed_and_removed_is_held(
     lab: EmbeddedLab,
 ) -> None:
-    """Admitted before the failure, issued after: it misses the member and has to wait."""
+    """The write is admitted before the failure but issued after it, so it misses the member."""
     freeze = lab.freeze()
     lab.before(device(0), freeze, Direction.WRITE, Purpose.BITMAP)
     await lab.start(array())
@@ -218,7 +218,7 @@ async def test_flush_that_fails_is_held(lab: EmbeddedLab) -> None:
     await asyncio.wait_for(flush, PATIENCE_S)
 
 
-# --- deadlines ----------------------------------------------------------------------------
+# --- I/O deadlines ------------------------------------------------------------------------
 
 
 async def test_a_hung_member_is_failed_and_not_taken_back_before_its_write_returns(
@@ -262,7 +262,7 @@ async def test_nor_if_that_write_is_late_only_while_it_is_taken_back(lab: Embedd
     await asyncio.wait_for(old, PATIENCE_S)
     await lab.write(0, b"y" * BLOCK)
     assert [m.device for m in lab.driver.status(ARRAY).members] == [device(0)]
-    assert lab.driver.next_dirty(ARRAY, 0) == 0  # to be copied when it comes back
+    assert lab.driver.next_dirty(ARRAY, 0) == 0  # The chunk stays dirty until the member returns.
     freeze.thaw()
     await _add_when_possible(lab, back)
     assert lab.failures() == []
@@ -280,13 +280,12 @@ async def _add_when_possible(lab: EmbeddedLab, back: Member) -> None:
 async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
     freeze = lab.freeze()
     await lab.start(array(10, 4))
-    other = 128 * SECTOR  # chunk 1: roles 2 and 3
-    await lab.write(other, b"x" * BLOCK)  # sets the bits, for which all members are needed
+    other = 128 * SECTOR  # Chunk 1 is on roles 2 and 3.
+    await lab.write(other, b"x" * BLOCK)  # Set the bits now, as a bitmap write needs all members.
     await lab.write(0, b"x" * BLOCK)
     lab.before(device(0), freeze, Direction.WRITE, Purpose.DATA)
-    writes = [
-        asyncio.create_task(lab.write(i * BLOCK, b"x" * BLOCK)) for i in range(8)
-    ]  # chunk 0: roles 0 and 1, more than member 0 has threads
+    # These writes to chunk 0, on roles 0 and 1, outnumber member 0's I/O threads.
+    writes = [asyncio.create_task(lab.write(i * BLOCK, b"x" * BLOCK)) for i in range(8)]
     await reached(freeze)
     await asyncio.wait_for(lab.write(other, b"y" * BLOCK), PATIENCE_S)
     assert await asyncio.wait_for(lab.read(other, BLOCK), PATIENCE_S) == b"y" * BLOCK
@@ -298,8 +297,8 @@ async def test_a_hung_member_does_not_delay_others(lab: EmbeddedLab) -> None:
 async def begin_more_than_threads(
     lab: EmbeddedLab, first: Callable[[Access], None], last: Callable[[Access], None]
 ) -> list[asyncio.Task[None]]:
-    """Writes of which member 1 has begun all but one. first, last: what happens to them there."""
-    await lab.write(0, b"a" * BLOCK)  # sets the bit
+    """Start five writes. On member 1, four run the hook `first`. The fifth queues for `last`."""
+    await lab.write(0, b"a" * BLOCK)  # This sets the chunk's bit in advance.
     queued = 2048 + 4 * BLOCK // SECTOR
 
     begun = []
@@ -351,7 +350,7 @@ async def test_what_waits_for_a_hung_member_ends_with_it(lab: EmbeddedLab) -> No
 async def test_a_member_that_cannot_be_closed_delays_nobody(
     lab: EmbeddedLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel keeps who closes a disk while that recovers from errors."""
+    """close(2) blocks while the kernel is doing error recovery on the disk."""
     close, recovered = os.close, threading.Event()
 
     def hang(fd: int) -> None:
@@ -371,7 +370,7 @@ async def test_a_member_that_cannot_be_closed_delays_nobody(
 
 
 async def test_the_last_good_member_may_take_its_time(lab: EmbeddedLab) -> None:
-    """Answering EIO would let a later write be undone by the late one."""
+    """If the driver returned EIO, the timed-out write could still overwrite a later write."""
     await lab.start(array())
     await lab.release(device(1))
     freeze = lab.freeze()
@@ -385,11 +384,11 @@ async def test_the_last_good_member_may_take_its_time(lab: EmbeddedLab) -> None:
     assert not lab.driver.status(ARRAY).write_pending
 
 
-# --- copying ------------------------------------------------------------------------------
+# --- Resync, recovery, check and repair ---------------------------------------------------
 
 
 async def test_frozen_between_gate_and_write(lab: EmbeddedLab) -> None:
-    """The copying write that passed the gate is waited for by stop_sync."""
+    """`stop_sync` must wait for a sync write that has already passed the write gate."""
     freeze = lab.freeze()
     await lab.start(array())
     lab.put(device(1), 0, b"z" * BLOCK)
@@ -459,7 +458,7 @@ async def test_a_target_that_fails_ends_the_copying(lab: EmbeddedLab) -> None:
 
 
 async def test_a_range_that_is_listed_during_a_step_is_copied_again(lab, monkeypatch):
-    """The step has skipped it, since poison may be written only where it is listed."""
+    """The step skipped the range, because only ranges listed as unreadable may receive poison."""
     lost, salvage = ((0, 1),), Sync._salvage
 
     def bad_sector(access):
@@ -488,7 +487,7 @@ async def test_a_step_is_complete_only_when_flushed(lab: EmbeddedLab) -> None:
 
 
 async def test_a_member_added_while_a_step_is_flushed_gets_what_it_missed(lab: EmbeddedLab) -> None:
-    """That step was not copied to it, and must not clear the bits that it is recovered by."""
+    """The step did not write to the new member, so it must keep the bits for the recovery."""
     await lab.start(array(disks=3))
     await lab.release(device(1))
     await lab.write(0, b"x" * BLOCK)
@@ -528,7 +527,7 @@ async def test_a_repair_writes_nothing_where_members_are_equal(lab: EmbeddedLab)
     assert lab.failures() == []
 
 
-# --- pinned reads, spectators, refusals ------------------------------------------------------
+# --- Pinned reads, spectators and refused operations -----------------------------------------
 
 
 async def test_pinned_reads_come_from_the_first_member(lab: EmbeddedLab) -> None:
@@ -542,7 +541,7 @@ async def test_pinned_reads_come_from_the_first_member(lab: EmbeddedLab) -> None
 
 async def test_a_member_fails_only_beyond_twenty_bad_places(lab):
     def refuse(access):
-        if access.lo_sectors:  # the rest of the disk answers
+        if access.lo_sectors:  # Sector 0 stays readable, so the disk does not look dead.
             raise OSError(errno.ENODATA, "medium error")
 
     await lab.start(array())
@@ -616,7 +615,7 @@ async def test_unaligned_access_is_refused(lab: EmbeddedLab, offset: int, length
 async def test_a_disk_is_not_used_through_the_page_cache(
     lab: EmbeddedLab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Other hosts write to it behind that."""
+    """The cache would go stale when other hosts write to the disk."""
     monkeypatch.setattr(member_io, "_look", lambda *_: (2**30, (0, 1)))
     monkeypatch.setattr(member_io, "_probe_align", lambda _: 0)
     with pytest.raises(DriverError, match="more than 4096 bytes"):
@@ -675,7 +674,7 @@ async def test_a_recovering_member_does_not_keep_what_the_last_good_one_refused(
 
 
 async def test_a_stop_is_not_clean_if_members_in_use_differ(lab: EmbeddedLab) -> None:
-    """In a raid10 of three a member that refused a write may have the last copy of other data."""
+    """In a three-disk raid10, the member that refused a write has the last copy of other data."""
     await lab.start(array(10, 3))
     await lab.release(device(0))
     lab.break_writes(device(1))
@@ -688,7 +687,7 @@ async def test_a_stop_is_not_clean_if_members_in_use_differ(lab: EmbeddedLab) ->
 
 
 async def test_members_in_use_that_differ_are_made_equal_after_a_recovery(lab: EmbeddedLab) -> None:
-    """That copies to the new member only: the bits are left to who copies those of this life."""
+    """A recovery writes only the new member, so the bits must stay for a later bitmap sync."""
     await lab.start(array(10, 3))
     await lab.release(device(0))
     lab.break_writes(device(1))
@@ -725,7 +724,7 @@ async def test_time_in_which_the_process_stood_still_fails_no_member(lab: Embedd
     await lab.start(array())
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     await reached(freeze)
-    lab.leap(2 * DEADLINE_S)  # as after SIGSTOP: the deadline is long over, nothing has run
+    lab.leap(2 * DEADLINE_S)  # As after SIGSTOP, the deadline passes while no timer can run.
     await lab.read(8 * BLOCK, BLOCK)
     freeze.thaw()
     await asyncio.wait_for(write, PATIENCE_S)
@@ -751,7 +750,7 @@ async def test_too_little_memory_fails_no_member(
 
 
 async def test_a_replaced_faulty_member_does_not_keep_bits(lab: EmbeddedLab) -> None:
-    """It is still attached, but its role has a new member."""
+    """The faulty member is still attached, but another member has its role."""
     await lab.start(array())
     await lab.release(device(1))
     await lab.driver.add(ARRAY, member(4, MemberState.RECOVERING, role=1), lab.path(device(4)))

@@ -1,4 +1,4 @@
-"""The embedded driver under load: content is checked against a model, while members come and go."""
+"""Tests of the embedded driver under concurrent I/O, while members are added and removed."""
 
 import asyncio
 import random
@@ -35,19 +35,19 @@ async def lab(tmp_path: Path) -> AsyncIterator[EmbeddedLab]:
 
 
 def content(block: int, sequence: int) -> bytes:
-    """A block that says which it is and which write it was; 0: never written."""
+    """Return a block that encodes its own number and `sequence`. Sequence 0 means never written."""
     return f"{block:08d}{sequence:08d}".encode() * (BLOCK // 16) if sequence else bytes(BLOCK)
 
 
 def sequence_of(block: int, data: bytes) -> int:
-    """Which write a block is of; it must be whole."""
+    """Return the sequence number in a block, and assert that the block is intact."""
     sequence = int(data[8:16]) if data[:1] != b"\0" else 0
     assert data == content(block, sequence), f"block {block} is torn or of another block"
     return sequence
 
 
 class Load:
-    """Workers that own blocks, write them in sequence, and read those of all."""
+    """Concurrent workers. Each writes only its own blocks, and reads and verifies any block."""
 
     def __init__(self, lab: EmbeddedLab, blocks: int, seed: int) -> None:
         self.acknowledged = [0] * blocks
@@ -86,7 +86,7 @@ class Load:
             assert least[index] <= found <= self.issued[first + index]
 
     def check(self, image: bytes) -> None:
-        """After the load: every block is of its last write."""
+        """Assert that every block of `image` holds its last write. Stop the workers first."""
         for block, sequence in enumerate(self.issued):
             assert sequence_of(block, image[block * BLOCK :][:BLOCK]) == sequence
 
@@ -110,7 +110,6 @@ async def test_members_stay_equal_under_load(lab: EmbeddedLab, level: int, disks
 async def test_fail_replace_and_recover_under_load(
     lab: EmbeddedLab, level: int, disks: int
 ) -> None:
-    """A member fails on its own, is replaced, recovered in held windows and taken in."""
     state = array(level, disks, chunk_sectors=64)
     await lab.start(state)
     load = Load(lab, geometry_of(state).array_sectors * SECTOR // BLOCK, seed=disks)
@@ -161,7 +160,7 @@ async def test_resync_under_load_loses_nothing(lab: EmbeddedLab) -> None:
 
 
 async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
-    """A role more and one less, a member replaced in use, a larger size: writes see none of it."""
+    """Adding and dropping a role, replacing a member and growing must not disturb I/O."""
     half = SIZE_SECTORS // 2
     await lab.start(replace(array(1, 2), size_sectors=half))
     load = Load(lab, half * SECTOR // BLOCK, seed=11)
@@ -179,7 +178,7 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
         lab.put(device(number), half, bytes([number]) * half * SECTOR)
     await lab.driver.set_size(ARRAY, SIZE_SECTORS, half)
     await lab.driver.set_bits(ARRAY, half, SIZE_SECTORS)
-    first = min(half, lab.driver.next_dirty(ARRAY, 0))  # what was missed while degraded
+    first = min(half, lab.driver.next_dirty(ARRAY, 0))  # Bits remain from the degraded period.
     await lab.driver.start_sync(ARRAY, SyncKind.RESYNC, first)
     step = await asyncio.wait_for(lab.driver.limit_sync(ARRAY, SIZE_SECTORS), PATIENCE_S)
     assert half <= step.copied_sectors < SIZE_SECTORS + half
@@ -194,7 +193,7 @@ async def test_the_shape_changes_under_load(lab: EmbeddedLab) -> None:
 
 
 async def recover(lab: EmbeddedLab, fresh: Member, size_sectors: int) -> None:
-    """Added, filled in windows, taken in while all is held."""
+    """Add `fresh`, recover it in windows, and mark it in sync while all writes are suspended."""
     await lab.driver.add(ARRAY, fresh, lab.path(fresh.device))
     await lab.driver.start_sync(ARRAY, SyncKind.RECOVER, 0)
     for hi in range(256, size_sectors + 1, 256):

@@ -1,4 +1,4 @@
-"""The mapping of raid1 and raid10 near against a layout that is filled in chunk by chunk."""
+"""Tests of the raid1 and raid10 (near) address mapping against a simple reference layout."""
 
 import itertools
 from dataclasses import replace
@@ -13,7 +13,7 @@ from tests.unit.md.port_suite import array
 
 
 def reference(geometry: Geometry) -> list[tuple[tuple[int, int], ...]]:
-    """Per array chunk: its (role, row), by dealing copies out to devices, row after row."""
+    """Return each chunk's copies as (role, row) pairs, by filling the devices row by row."""
     rows, copies = geometry.size_sectors // geometry.chunk_sectors, geometry.copies
     cells = [(role, row) for row in range(rows) for role in range(geometry.raid_disks)]
     return [tuple(cells[i : i + copies]) for i in range(0, len(cells) - copies + 1, copies)]
@@ -72,7 +72,7 @@ def test_windows_share_nothing_leave_nothing_and_are_held(
         for number, places in enumerate(table):
             touched = any(lo <= row * chunk < hi for _, row in places)
             inside = held_lo <= number * chunk < held_hi
-            assert inside or not touched  # all that has a copy in the window is held
+            assert inside or not touched  # Every chunk with a copy in the window is suspended.
             complete = number * chunk < reached
             assert complete or not any(row * chunk < hi for _, row in places)
     assert reached == geometry.array_sectors
@@ -111,7 +111,7 @@ def test_the_core_reckons_the_same(geometry: Geometry, bits: int, data: st.DataO
     assert core.hold_range(state, lo * chunk, hi * chunk) == geometry.array_range(
         lo * chunk, hi * chunk
     )
-    # Copying that begins again at the start of a chunk of the bitmap leaves nothing of it out.
+    # A sync that restarts at `chunk_start` must cover the whole bitmap chunk.
     begun = core.chunk_start(state, lo * chunk)
     assert begun <= lo * chunk
     first = geometry.copy_range(lo * chunk, geometry.size_sectors)[0]
@@ -119,7 +119,8 @@ def test_the_core_reckons_the_same(geometry: Geometry, bits: int, data: st.DataO
     grain = core.chunk_grain(state)
     end = geometry.copy_range(0, grain)[1]
     assert end % bits == 0 or end == geometry.array_sectors
-    if geometry.size_sectors % chunk == 0:  # as of every array: what is added is resynced whole
+    # Real arrays consist of whole chunks. After a grow, the resync must cover all the new space.
+    if geometry.size_sectors % chunk == 0:
         larger = replace(geometry, size_sectors=geometry.size_sectors + 4 * chunk)
         from_sectors = core.unequal_from_sectors(state)
         added = larger.copy_range(from_sectors, larger.size_sectors)[0]

@@ -1,5 +1,4 @@
-"""Starting, stopping and leaving an array of the embedded driver: nothing slips in, nothing lands
-later."""
+"""Tests that an embedded array writes nothing before its activation or after its stop."""
 
 import asyncio
 from contextlib import suppress
@@ -34,7 +33,7 @@ def start_of(lab: EmbeddedLab) -> Start:
     return Start(state, paths, SLOT_SECTORS[0], read_only=False)
 
 
-# --- the first write ----------------------------------------------------------------------------
+# --- Starting an array --------------------------------------------------------------------------
 
 
 async def test_no_write_before_the_first_activate(lab: EmbeddedLab) -> None:
@@ -43,7 +42,7 @@ async def test_no_write_before_the_first_activate(lab: EmbeddedLab) -> None:
     write = asyncio.create_task(lab.write(0, b"x" * BLOCK))
     assert await lab.read(0, BLOCK) == bytes(BLOCK)
     assert not write.done()
-    assert lab.driver.status(ARRAY).clean  # no failure: it stands against no hold
+    assert lab.driver.status(ARRAY).clean  # A write that waits for `activate` is not a failure.
     await lab.driver.hold(ARRAY, 0, 8)
     await lab.driver.activate(ARRAY)
     assert await lab.read(8 * SECTOR, BLOCK) == bytes(BLOCK)
@@ -54,7 +53,7 @@ async def test_no_write_before_the_first_activate(lab: EmbeddedLab) -> None:
 
 @pytest.mark.parametrize("kind", ["all", "range"])
 async def test_a_write_that_comes_with_the_socket_is_held(lab: EmbeddedLab, kind: str) -> None:
-    """What is set before the run is in force for the very first write."""
+    """A suspension that is set before `run` applies to the very first write."""
     socket = lab.folder / "data.sock"
     writes: list[asyncio.Task[None]] = []
 
@@ -98,7 +97,7 @@ async def test_what_cannot_be_set_up_fully_is_not_run(lab: EmbeddedLab) -> None:
     assert not (lab.folder / "data.sock").exists()
 
 
-# --- stop ---------------------------------------------------------------------------------------
+# --- Stopping an array --------------------------------------------------------------------------
 
 
 async def test_a_stop_while_a_failure_is_pending_is_refused(lab: EmbeddedLab) -> None:
@@ -147,7 +146,7 @@ async def test_a_forced_stop_over_a_held_write_is_not_clean(lab: EmbeddedLab) ->
     assert await lab.driver.stop(ARRAY, force=True) is False
     with pytest.raises(OSError, match="closed"):
         await held
-    assert lab.slot_of(device(0))[:1] == b"\x08"  # to be copied by the others
+    assert lab.slot_of(device(0))[:1] == b"\x08"  # The bit stays, so that other nodes resync it.
 
 
 async def test_a_write_given_up_half_way_is_not_clean(lab: EmbeddedLab) -> None:
@@ -170,7 +169,7 @@ async def test_a_stop_waits_for_a_late_write(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """However it ended for the application, and whatever became of the member."""
+    """The stop waits even if the application has its reply and the member has been removed."""
     monkeypatch.setattr("mdcluster.md.embedded.driver.TELL_S", 0.0)
     await lab.start(array())
     freeze = lab.freeze()

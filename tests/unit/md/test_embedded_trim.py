@@ -1,4 +1,4 @@
-"""Trim frees space, keeps the copies equal and follows the rules of a write."""
+"""Tests of trim, which must free space, keep the copies equal and follow the rules for writes."""
 
 import asyncio
 import errno
@@ -64,7 +64,7 @@ async def test_a_failed_trim_waits_until_the_member_is_faulty(lab):
     lab.break_writes(device(1))
     trim = asyncio.create_task(lab.driver.backend(ARRAY).trim(0, BLOCK))
     await lab.failure_of(device(1))
-    await lab.driver.hold(ARRAY, 0, 8)  # returns once the trim is blocked or finished
+    await lab.driver.hold(ARRAY, 0, 8)  # `hold` returns once the trim is blocked or finished.
     assert not trim.done()
     await lab.release(device(1))
     await trim

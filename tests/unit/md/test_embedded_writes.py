@@ -1,4 +1,4 @@
-"""The door of an array of the embedded driver, by itself."""
+"""Tests of the embedded driver's write admission (`Writes`) and durable writes."""
 
 import asyncio
 import os
@@ -10,7 +10,7 @@ from mdcluster.md.embedded.writes import Writes
 
 
 async def test_held_writes_cost_the_others_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hundreds may wait while a window is copied: woken by each write, they would slow it down."""
+    """Hundreds of writes may wait for a sync window. Waking them on each write would be slow."""
     writes, looks = Writes(), 0
 
     def look() -> None:

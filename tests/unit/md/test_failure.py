@@ -1,4 +1,4 @@
-"""The state machine of a gated member."""
+"""Tests of `MemberFailure`, the state machine of a member's error gate."""
 
 import pytest
 from hypothesis import given
@@ -49,10 +49,11 @@ def test_md_gets_errors_only_after_a_release_or_for_the_last_copy(events, paused
         (4999, [[answering(0, 4999)]], False),
         (5000, [[answering(0, 5000)]], True),
         (60_000, [[SILENT]], False),
-        (62_000, [[answering(60_000, 62_000)]], False),  # both were out, and the mirror came first
+        # Both members were unreachable, and the mirror has only just returned.
+        (62_000, [[answering(60_000, 62_000)]], False),
         (65_000, [[answering(60_000, 65_000)]], True),
         (9000, [[SILENT, answering(0, 9000)]], True),
-        (9000, [[answering(0, 9000)], [SILENT]], False),  # a raid10 of three disks
+        (9000, [[answering(0, 9000)], [SILENT]], False),  # A three-disk raid10 needs both mirrors.
         (10**9, [[]], False),
     ],
 )

@@ -1,4 +1,4 @@
-"""Members are flushed at the same time, and no failure is lost."""
+"""Tests of `flush_all`, which flushes members in parallel and must lose no error."""
 
 import os
 import threading

@@ -1,4 +1,4 @@
-"""The kernel driver's own flushes, on files; and the caches that --detail shows."""
+"""Tests of the kernel driver's periodic flushes, and of the write caches that `--detail` shows."""
 
 import asyncio
 import errno
@@ -73,7 +73,7 @@ def test_ordering_follows_the_queue(tmp_path, monkeypatch, name, cache, fua, ord
 
 @pytest.mark.parametrize(("number", "counts"), [(errno.EIO, False), (errno.EREMOTEIO, True)])
 def test_no_flush_waits_at_an_error_gate(tmp_path, monkeypatch, number, counts):
-    """A thread that waits there would keep a killed daemon from exiting."""
+    """A thread that waits at an error gate would keep a killed daemon from exiting."""
     flushed, disk = [], tmp_path / "disk"
     disk.touch()
 

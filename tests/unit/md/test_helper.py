@@ -1,4 +1,4 @@
-"""The helper process, with a FIFO in place of an array that keeps its callers waiting."""
+"""Tests of the kernel driver's helper process. A FIFO imitates an array that blocks its callers."""
 
 import errno
 import os
@@ -56,7 +56,7 @@ def test_a_lost_helper_ends_the_daemon_and_is_no_error_of_a_device(helper, monke
 
 
 def test_the_helper_dies_with_its_daemon():
-    """The pipe ends when the helper, which has inherited it, has gone too."""
+    """The helper inherits the output pipes, so `subprocess.run` returns only once it has exited."""
     script = (
         "import os; from mdcluster.md.kernel import _helper\n"
         "with _helper.running(): os.kill(os.getpid(), 9)"

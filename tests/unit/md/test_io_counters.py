@@ -1,4 +1,4 @@
-"""A member's counters, from the kernel's file or the embedded queue to the metrics."""
+"""Tests of a member's I/O counters, from sysfs or the embedded queue through to the metrics."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""The threads and buffers that all members share."""
+"""Tests of the I/O threads and buffers that all members share."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""What the kernel driver makes of failing members, on files that stand for md's sysfs."""
+"""Tests of the kernel driver's handling of member failures, on files that imitate md's sysfs."""
 
 import os
 import shutil
@@ -52,7 +52,7 @@ from tests.unit.md.port_suite import (
 )
 
 SHOWN = {"writemostly": "write_mostly"}
-"""Words of `state` that are shown in another way than they are written (md.c, state_show)."""
+"""The flags that a member's `state` shows in a different spelling (md.c, state_show)."""
 
 
 def set_kernel(monkeypatch, version):
@@ -61,7 +61,7 @@ def set_kernel(monkeypatch, version):
 
 
 class FakeMd:
-    """The attributes of a raid1 of two; `state` of a member takes words as the kernel does."""
+    """A fake sysfs tree of a two-disk raid1. A member's `state` sets and clears flags as in md."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.written: list[tuple[str, str]] = []
@@ -97,7 +97,7 @@ class FakeMd:
         path.write_text(f"{text}\n")
 
     def running(self, root: Path, *, read_only: bool = False, state=None) -> KernelArray:
-        """The array, as its driver knows it."""
+        """Return the driver's `KernelArray` for this sysfs tree, with all members attached."""
         state = state or array()
         found = KernelArray(state, read_only=read_only, notes_dir=root / "run", root=root)
         for number, entry in enumerate(state.members):
@@ -106,7 +106,7 @@ class FakeMd:
         return found
 
     def spare(self, found: KernelArray) -> None:
-        """The third device, without a role."""
+        """Attach a third device as a spare."""
         for number, slot in enumerate(("0", "1", "none")):
             self.attribute(f"dev-{number}/slot", slot)
         self.member(2, "spare")
@@ -123,8 +123,8 @@ def md(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeMd:
 def test_reads_are_pinned_anew_only_when_no_failed_write_is_held(
     md: FakeMd, tmp_path: Path
 ) -> None:
-    """Since Linux 6.7 a change of write-mostly waits for all writes: for good while some are
-    held (md.c, rdev_attr_store)."""
+    """Since Linux 6.7, changing write-mostly waits for all writes, so it would hang while a failed
+    write is blocked (md.c, rdev_attr_store)."""
     found = md.running(tmp_path)
     first, second = found.table.members.values()
     found.reads.apply()
@@ -148,7 +148,7 @@ def test_reads_are_pinned_anew_only_when_no_failed_write_is_held(
 
 
 def test_pinned_reads_avoid_who_recovers(md: FakeMd, tmp_path: Path) -> None:
-    """The md that copies reads from it, as far as it has come (raid1.c, rdev_in_recovery)."""
+    """md reads a recovering member below its recovery position (raid1.c, rdev_in_recovery)."""
     found = md.running(tmp_path)
     md.spare(found)
     found.roles.add(replace(member(2, MemberState.RECOVERING, role=0), replacement=True), "/dev/x")
@@ -161,7 +161,7 @@ def test_pinned_reads_avoid_who_recovers(md: FakeMd, tmp_path: Path) -> None:
 def test_older_kernels_avoid_who_recovers_where_one_has_the_data(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Were both write-mostly, they would read from the first one as far as it has come."""
+    """If both members were write-mostly, md would read the first up to its recovery position."""
     set_kernel(monkeypatch, (6, 1))
     found = md.running(tmp_path)
     found.reads.apply()
@@ -193,12 +193,12 @@ def test_a_failure_is_told_once_and_again_when_md_may_have_gone_past_it(
         watch.look()
     assert told == [(device(1), Doubt.NONE)]
 
-    md.member(1, "blocked,faulty")  # a page of the bitmap failed behind it
+    md.member(1, "blocked,faulty")  # md sets it faulty when a bitmap write fails too.
     for _ in range(2):
         watch.look()
     assert told[1:] == [(device(1), Doubt.MISSED)]
 
-    found.table.members[device(1)].failed = True  # by the commit
+    found.table.members[device(1)].failed = True  # The failure is committed.
     watch.look()
     assert len(told) == 2
 
@@ -225,7 +225,7 @@ def lose_the_member(md: FakeMd) -> None:
 def test_whatever_shows_a_failure_is_seen(
     md: FakeMd, tmp_path: Path, happens: Callable[[FakeMd], None]
 ) -> None:
-    """Also after the members have changed."""
+    """The failure must be detected even after another member has been removed."""
     told: SimpleQueue[DeviceId] = SimpleQueue()
     found = md.running(tmp_path)
     watch = Watch(found, lambda failed, *_: told.put(failed))
@@ -240,7 +240,7 @@ def test_whatever_shows_a_failure_is_seen(
 
 
 def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Path) -> None:
-    """Some are stopped and started for each backup."""
+    """Some arrays are stopped and started for each backup, so a leak would add up."""
     before, threads = len(os.listdir("/proc/self/fd")), set(threading.enumerate())
     for _ in range(8):
         watch = Watch(md.running(tmp_path), lambda *_: None)
@@ -252,7 +252,7 @@ def test_an_array_that_was_stopped_leaves_no_file_open(md: FakeMd, tmp_path: Pat
 
 
 def taken_in(md: FakeMd, member: Attached) -> MemberStatus:
-    """Recovered: it is made faulty for a moment."""
+    """Sample a recovered member while the driver briefly sets it faulty to mark it in sync."""
     member.set_changing(True)
     md.member(1, "blocked,faulty")
     status = status_of(member)
@@ -274,7 +274,7 @@ def test_what_the_driver_does_to_a_member_is_no_failure(
     monkeypatch: pytest.MonkeyPatch,
     meanwhile: Callable[[FakeMd, Attached], MemberStatus],
 ) -> None:
-    """However long a look at it takes."""
+    """The driver may change the member's flags in the middle of a `Watch.look`."""
     told: list[DeviceId] = []
     watch = Watch(md.running(tmp_path), lambda failed, *_: told.append(failed))
     monkeypatch.setattr(kernel_watch, "status_of", partial(meanwhile, md))
@@ -291,12 +291,12 @@ def test_a_member_that_md_has_mended_is_in_doubt_for_that(md: FakeMd, tmp_path: 
 
 
 def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: Path) -> None:
-    """A host whose md hangs is fenced; one whose SAN is away for a minute is not to be."""
+    """A host with a hung md is fenced, but a host with a one-minute SAN outage must not be."""
     found = md.running(tmp_path)
     waits = [found.table.waits_for_devices]
-    md.attribute("../inflight", "0 1")  # of the array: whatever the disks are
+    md.attribute("../inflight", "0 1")  # The array has a request in flight, but no member does.
     waits.append(found.table.waits_for_devices)
-    md.member(0, "blocked,in_sync")  # it has failed: nothing but its release is waited for
+    md.member(0, "blocked,in_sync")  # The request now waits to be unblocked, not for a disk.
     waits.append(found.table.waits_for_devices)
     md.attribute("dev-1/block/device/state", "offline")
     md.attribute("dev-1/slot", "1")
@@ -311,10 +311,10 @@ def test_md_may_be_waiting_for_a_disk_that_shows_nothing(md: FakeMd, tmp_path: P
 def test_what_is_written_without_a_member_is_copied_whoever_set_it_faulty(
     md: FakeMd, tmp_path: Path
 ) -> None:
-    """A dead disk fails with a page of the bitmap: md sets it faulty, and the commit finds it so.
+    """When a bitmap write fails, md sets the member faulty before the failure is committed.
 
-    The bits that md sets from then on are its own: added again by the others' alone, the member
-    would be in sync without what this node has written.
+    The driver must still note that md has set bits by itself since then. Otherwise a re-add would
+    copy only the other nodes' dirty chunks, and the member would miss this node's writes.
     """
     found = md.running(tmp_path)
     md.member(1, "blocked,faulty")
@@ -327,7 +327,7 @@ def test_what_is_written_without_a_member_is_copied_whoever_set_it_faulty(
 def test_a_spare_that_md_gives_no_role_stays_one(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To take it out would wait for the writes that the failure holds (Linux 6.7: md.c)."""
+    """Removing the spare would wait for the writes that the failure blocks (Linux 6.7, md.c)."""
     md.member(1, "blocked,faulty")
     md.member(2, "spare")
     found = md.running(tmp_path)
@@ -347,7 +347,7 @@ def test_a_spare_that_md_gives_no_role_stays_one(
 
 
 def test_what_mdadm_has_attached_is_out_before_md_may_copy(md: FakeMd, tmp_path: Path) -> None:
-    """It has no data offset: with a role it would be written to from its first sector on."""
+    """Such a disk has no data offset, so a recovery would overwrite it from its first sector."""
     found = md.running(tmp_path)
     md.spare(found)
     md.member(3, "spare")
@@ -360,7 +360,7 @@ def test_what_mdadm_has_attached_is_out_before_md_may_copy(md: FakeMd, tmp_path:
 
 
 def test_after_a_recovery_that_came_to_nothing_md_copies_all(md: FakeMd, tmp_path: Path) -> None:
-    """Whatever its bitmap says (raid1.c, fullsync), so the others have to hold all of it."""
+    """md then ignores its bitmap (raid1.c, fullsync), so other nodes must suspend every range."""
     found = md.running(tmp_path)
     slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
     found.bitmap.mark_what_md_copies()
@@ -371,13 +371,13 @@ def test_after_a_recovery_that_came_to_nothing_md_copies_all(md: FakeMd, tmp_pat
     found.table.members[device(2)].failed = True
 
     notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and notes.copies_all  # the next daemon has to know, too
+    assert notes is not None and notes.copies_all  # The next daemon must know this too.
     found.bitmap.mark_what_md_copies()
     assert slot.needed_sectors(0, SIZE_SECTORS) == SIZE_SECTORS
     assert md.written.count(("bitmap_set_bits", f"0-{SIZE_SECTORS // CHUNK_SECTORS - 1} ")) == 1
 
     slot.copied(0, SIZE_SECTORS)
-    found.record.set_copies_all(False)  # a sync is complete
+    found.record.set_copies_all(False)  # The driver does this when a sync completes.
     found.bitmap.mark_what_md_copies()
     assert slot.next_needed(0) is None
 
@@ -385,7 +385,7 @@ def test_after_a_recovery_that_came_to_nothing_md_copies_all(md: FakeMd, tmp_pat
 def test_bits_are_set_while_who_recovers_has_no_role(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md would read from it, be it empty, until resync_start is `none` again."""
+    """Until `resync_start` is `none` again, md would read even an empty recovering member."""
     monkeypatch.setattr(kernel_state, "MdDevice", MagicMock())
     found = md.running(tmp_path)
     slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
@@ -401,7 +401,7 @@ def test_bits_are_set_while_who_recovers_has_no_role(
 
 
 def test_what_a_growth_adds_md_copies_on_every_host(md: FakeMd, tmp_path: Path) -> None:
-    """Also on one that did not resync it, should it ever copy anything, and no disk says so."""
+    """md marks the new space dirty only in memory, even on hosts that did not run the resync."""
     found, half = md.running(tmp_path), SIZE_SECTORS // 2
     slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
     found.shape.set_size(half, half)
@@ -409,7 +409,7 @@ def test_what_a_growth_adds_md_copies_on_every_host(md: FakeMd, tmp_path: Path) 
     found.shape.set_size(SIZE_SECTORS, half)
     assert list(slot.needed_in(0, SIZE_SECTORS)) == [(half, SIZE_SECTORS)]
     notes = read_notes(tmp_path / "run/md_data.json")
-    assert notes is not None and notes.copies_all  # for the next daemon it may be anything
+    assert notes is not None and notes.copies_all  # The next daemon must assume a full sync.
     slot.copied(0, SIZE_SECTORS)
     found.record.resynced()
     notes = read_notes(tmp_path / "run/md_data.json")
@@ -419,7 +419,7 @@ def test_what_a_growth_adds_md_copies_on_every_host(md: FakeMd, tmp_path: Path) 
 def test_merged_bits_are_waited_for(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md may still be writing them when it returns; the slots they come from are emptied next."""
+    """md may return before the bits are on disk, and the source slots are cleared next."""
     found, slots = md.running(tmp_path), {64: b"", 72: b"\x05"}
     slot = found.bitmap.slot = OwnSlot(found, 64, has_head=False)
     reads = list[int]()
@@ -439,8 +439,8 @@ def test_merged_bits_are_waited_for(
 def test_an_array_that_nobody_has_written_to_gets_another_shape(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md asks first whether it may write, and waits under its lock. Behind a restart of the daemon
-    writes are admitted only when this is applied."""
+    """On a clean array, md enters write-pending and waits under its lock. After a daemon restart,
+    `activate` comes only after this change is applied, so `set_raid_disks` must answer md."""
     for number in (0, 1):
         md.attribute(f"dev-{number}/slot", str(number))
     md.attribute("array_state", "clean")
@@ -458,9 +458,9 @@ def test_an_array_that_nobody_has_written_to_gets_another_shape(
 
 
 class Bits:
-    """What a dead node was writing is to be copied, while the third device replaces the first one.
+    """An array with a dead node's dirty bits, in which the third device is replacing the first.
 
-    So the driver copies, and not md. Each member is an image full of its own number.
+    The driver then copies in user space. Each member is an image filled with the member's number.
     """
 
     def __init__(self, md: FakeMd, root: Path) -> None:
@@ -496,7 +496,7 @@ def bits(md: FakeMd, tmp_path: Path) -> Bits:
 def test_nothing_is_copied_any_more_when_a_sync_was_stopped(
     bits: Bits, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """From then on others write where it was copying."""
+    """Once `stop` returns, other nodes resume writing to the range that was being copied."""
     sync, under_way, stopping = bits.sync(), Event(), Event()
 
     def gate() -> None:
@@ -518,7 +518,7 @@ def test_nothing_is_copied_any_more_when_a_sync_was_stopped(
 
 @pytest.mark.parametrize("number", [0, 1, 2])
 def test_a_member_that_refuses_what_the_driver_copies_has_failed(bits: Bits, number: int) -> None:
-    """Else the bits would be tried for ever, and nothing could recover behind them."""
+    """Otherwise the bitmap sync would be retried forever, and no recovery could follow it."""
     sync = bits.sync()
     bits.images[number].unlink()
     with pytest.raises(DriverError, match="cannot open"):
@@ -529,7 +529,7 @@ def test_a_member_that_refuses_what_the_driver_copies_has_failed(bits: Bits, num
 
 
 def test_a_range_that_is_listed_during_a_step_is_copied_again(bits, monkeypatch):
-    """The step has skipped it, since poison may be written only where it is listed."""
+    """The step skipped the range, because only ranges listed as unreadable may receive poison."""
     start, sync = SIZE_SECTORS // 2, bits.sync()
     lost = ((start, start + 8),)
 
@@ -553,7 +553,7 @@ def test_but_not_the_last_one_that_has_the_data(bits: Bits) -> None:
 def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
     md: FakeMd, bits: Bits
 ) -> None:
-    """It would copy all (raid1.c, fullsync) from 0 on, and the others hold what is marked."""
+    """md would copy everything (raid1.c, fullsync), but other nodes suspend only dirty chunks."""
     bits.array.table.members[device(2)].failed = True
     with pytest.raises(DriverError, match="has dirty chunks below"):
         bits.sync()
@@ -563,7 +563,7 @@ def test_md_copies_no_bits_once_who_recovered_beside_them_has_failed(
 def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One read shows a page of them, and more may fail meanwhile."""
+    """One sysfs read lists only a page of refused writes, and more writes may fail meanwhile."""
     found = md.running(tmp_path)
     first, last = found.table.members.values()
     first.failed = True
@@ -588,7 +588,7 @@ def test_what_stays_in_use_gets_each_refused_write_before_that_may_end(
 def test_what_a_write_keeps_md_from_is_done_once_that_is_released(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The write fails while md waits for it, and nobody could release it behind who waits, too."""
+    """A write fails while a removal waits for it. Unblocking is queued behind that removal."""
     found = md.running(tmp_path)
     gone, broken = found.table.members.values()
     gone.failed, back = True, Event()
@@ -612,7 +612,7 @@ def test_what_a_write_keeps_md_from_is_done_once_that_is_released(
 def test_what_was_cut_short_as_a_member_failed_is_done_again(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Taken for done, this host would go on reading what nobody else writes any more."""
+    """Without the retry, this host would keep reading a member that no other host writes."""
     ioctl = MagicMock(side_effect=DriverError("md does not answer"))
     monkeypatch.setattr(kernel_state, "MdDevice", ioctl)
     found = md.running(tmp_path)
@@ -626,7 +626,7 @@ def test_what_was_cut_short_as_a_member_failed_is_done_again(
 async def test_a_second_member_that_fails_is_let_go_as_well(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md waits for the writes of both by then, and who lets go those of the first is at it."""
+    """md waits for writes that failed on both members, while `release` runs for only the first."""
     monkeypatch.setattr(ArrayDevice, "thread_idle", True)
     monkeypatch.setattr(MemberTable, "is_last_good", lambda *_: False)
     found, looked = md.running(tmp_path), Event()
@@ -652,7 +652,7 @@ async def test_a_second_member_that_fails_is_let_go_as_well(
 
 
 def taken_over(md, root, monkeypatch, notes=None):
-    """By the next daemon."""
+    """Return the array as the next daemon sees it after `inherit` and `settle`."""
     monkeypatch.setattr(ArrayDevice, "keep_open", lambda _: None)
     shape = {"raid_disks": 2, "component_size": SIZE_SECTORS // 2, "array_size": "default"}
     for name, value in {**shape, "sync_completed": "none", "bitmap/metadata": "external"}.items():
@@ -668,7 +668,7 @@ def taken_over(md, root, monkeypatch, notes=None):
 def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md keeps it until it is removed, and shows no device number of it any more."""
+    """md keeps the member until it is removed, but no longer shows its device number."""
     md.member(1, "faulty")
     (tmp_path / "block/md_data/md/dev-1/block/inflight").unlink()
     (tmp_path / "block/md_data/md/dev-1/block").rmdir()
@@ -681,8 +681,8 @@ def test_a_daemon_takes_over_an_array_whose_failed_disk_was_pulled(
 def test_a_daemon_that_stops_the_copying_of_the_one_before_can_apply_what_was_committed(
     md: FakeMd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """md lets writes wait behind a sync, and they go on only when the commit is applied. So none
-    may be within md by then: from Linux 6.7 on it would wait for that first."""
+    """After a sync ends, md blocks writes until the commit is applied. Writes must be suspended
+    before that, or from Linux 6.7 on md would wait for them before it applies the change."""
     for number in (0, 1):
         md.attribute(f"dev-{number}/slot", str(number))
     found = taken_over(md, tmp_path, monkeypatch)
@@ -697,7 +697,7 @@ def test_a_daemon_that_stops_the_copying_of_the_one_before_can_apply_what_was_co
 def test_a_device_that_is_gone_is_told_but_by_no_spectator(
     md: FakeMd, tmp_path: Path, *, spectator: bool
 ) -> None:
-    """All others can use it, and a spectator's trouble is its own."""
+    """A spectator's lost path must not fail a member that all other nodes can still use."""
     told: list[DeviceId] = []
     found = md.running(tmp_path, read_only=spectator)
     shutil.rmtree(tmp_path / "block/md_data/md/dev-1/block")
@@ -754,7 +754,7 @@ async def test_hasten_lets_go_what_the_last_copy_and_a_recovering_member_refused
 
 
 async def test_a_gate_is_released_while_an_earlier_hasten_still_waits(md, tmp_path):
-    """Linux 6.1 waits under md's lock for the I/O at the gate, and that call waits for md."""
+    """Linux 6.1 waits under md's lock for I/O at the error gate, and `hasten` waits for md."""
     found, md_returns = md.running(tmp_path), Event()
     gate = Gate(Disk("/dev/x", (7, 1)), MagicMock(), GatePolicy(), Position.CLOSED)
     gate.tend = lambda: None
@@ -807,7 +807,7 @@ def test_the_last_copy_gets_once_what_only_a_failed_mirror_took(md, tmp_path, mo
 
 
 def test_the_last_copy_is_written_again_where_it_has_refused_a_write(md, tmp_path):
-    """With `write_error`, md would skip it there for good (raid1.c, raid1_write_request)."""
+    """With `write_error` set, md would skip those blocks forever (raid1.c, raid1_write_request)."""
     found = md.running(tmp_path)
     first, last = found.table.members.values()
     first.failed = True
@@ -860,7 +860,7 @@ def test_a_refused_rescue_is_needless_if_the_copies_are_equal(
 
 
 def test_raid10_blocks_writes_for_a_late_role_through_an_early_one(md, tmp_path):
-    """It heeds `blocked` only on its first two roles (raid10.c, wait_blocked_dev)."""
+    """A raid10 honours `blocked` only on its first two roles (raid10.c, wait_blocked_dev)."""
     for number in (2, 3):
         md.member(number, "in_sync")
     found = md.running(tmp_path, state=array(level=10, disks=4))

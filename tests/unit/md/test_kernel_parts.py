@@ -1,4 +1,4 @@
-"""What of the kernel driver needs no kernel: ioctl numbers, moves of holds, notes, names."""
+"""Kernel driver tests that need no kernel: ioctls, suspended ranges, takeover, names and stops."""
 
 import asyncio
 import errno
@@ -102,7 +102,7 @@ def a_running_array(root: Path, state: str) -> None:
 
 
 async def test_a_running_array_that_nobody_can_name_lets_no_daemon_go_on(tmp_path: Path) -> None:
-    """Taken for one that does not run, its life in it would be ended while it writes."""
+    """If the array were taken as stopped, its incarnation would be ended while it still writes."""
     a_running_array(tmp_path, "active")
     driver = KernelDriver(lambda: None, notes_dir=tmp_path / "run", root=tmp_path)
     with pytest.raises(DriverError, match=r"md_data.*mdadm --stop"):
@@ -126,7 +126,7 @@ async def test_what_is_none_of_ours_or_does_not_run_is_not_taken_over(
 async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, waits: bool
 ) -> None:
-    """Its host would say nothing meanwhile, and be fenced. With an md that hangs it may as well."""
+    """A host that waited would be silent and get fenced. That is acceptable only if md hangs."""
     a_running_array(tmp_path, "active")
     (tmp_path / "block/md_data/md/bitmap").mkdir()
     (tmp_path / "block/md_data/md/bitmap/metadata").write_text("external\n")
@@ -155,7 +155,7 @@ async def test_a_disk_that_does_not_answer_keeps_no_daemon_from_starting(
 
 
 class Named:
-    """Which array the kernel is asked to make for an array called 0, beside those that it has."""
+    """A fake host with existing md devices. `made` is the device created for an array named 0."""
 
     def __init__(self, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root, self.made = root, ""
@@ -188,8 +188,8 @@ def named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Named:
     ("name", "metadata", "state", "made"),
     [
         ("sda", "", "", "md0"),
-        ("md0", "none", "clear", "md0"),  # made by an open(2) of /dev/md0 right after a stop
-        ("md0", "external:mdcluster", "inactive", "md0"),  # left by a daemon that was killed
+        ("md0", "none", "clear", "md0"),  # Opening /dev/md0 just after a stop creates this device.
+        ("md0", "external:mdcluster", "inactive", "md0"),  # A killed daemon left this device.
         ("md0", "1.2", "inactive", "md_0"),
         ("md0", "1.2", "active", "md_0"),
     ],
@@ -218,7 +218,7 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
     link = named.root / "dev/md/0"
     link.parent.mkdir(parents=True)
     (named.root / "dev/md0").touch()
-    link.symlink_to("../md_0")  # of an array that is gone
+    link.symlink_to("../md_0")  # This is a stale link of a stopped array.
     found = named.array()
     found.link.create()
     assert os.readlink(link) == "../md0" and not caplog.records
@@ -231,7 +231,7 @@ def test_a_name_that_leads_to_another_array_is_left_to_it(
 
 
 def test_nothing_is_held_before_an_array_runs(tmp_path: Path) -> None:
-    """md has the files of a hold only then; whoever asks for the state meanwhile is answered."""
+    """A status request must work even though md has not yet created its suspend attributes."""
     a_running_array(tmp_path, "inactive")
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     assert found.md.suspended_sectors == (0, 0)
@@ -240,7 +240,7 @@ def test_nothing_is_held_before_an_array_runs(tmp_path: Path) -> None:
 def test_a_size_changes_in_an_order_that_md_takes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It never uses less than it shows (raid1.c, raid1_resize), nor shows more before its time."""
+    """The exposed size must never exceed the used size (raid1.c, raid1_resize) or grow early."""
     md: dict[str, str | int] = {"component_size": SIZE_SECTORS // 2, "array_size": "default"}
     seen: list[tuple[int, int]] = []
 
@@ -264,7 +264,7 @@ def test_a_size_changes_in_an_order_that_md_takes(
 
 @pytest.fixture
 def in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
-    """An array that a program has open, without a claim to it, whenever it is to be stopped."""
+    """An array that a program holds open without O_EXCL, so every sysfs write fails with EBUSY."""
     a_running_array(tmp_path, "active")
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/md_data").touch()
@@ -282,7 +282,7 @@ def in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> KernelArray:
 def test_an_array_that_is_open_goes_on_while_it_is_asked_to_end(
     what: Callable[[KernelArray], object], in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each attempt is a line in the kernel's log; in between writes are answered, failures told."""
+    """Each attempt logs a kernel message. Between attempts, writes and failures must be handled."""
     now_s, attempts = [0.0], 0
 
     def sleep(for_s: float) -> None:
@@ -312,7 +312,7 @@ async def test_an_array_is_not_stopped_after_it_was_given_up(
 def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
     in_use: KernelArray, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Stopped in order it would count as equal everywhere, and its bits would go."""
+    """After a clean stop, the members would count as equal and the bitmap bits would be lost."""
     pending = [""]
     monkeypatch.setattr(in_use.table, "held_by_failure", lambda: pending[0])
 
@@ -327,7 +327,7 @@ def test_a_member_that_fails_while_an_array_is_still_open_is_not_forgotten(
 async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A host whose md hangs is fenced; a dying disk may keep its writes for minutes."""
+    """A host with a hung md is fenced, but a dying disk may merely delay writes for minutes."""
     driver = KernelDriver(lambda: None, hold_deadline_ms=50, notes_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
     answers, asked = threading.Event(), 0
@@ -353,7 +353,7 @@ async def test_a_hold_that_waits_for_a_disk_is_not_taken_for_a_hung_md(
 async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
     in_use, tmp_path, monkeypatch, within_md
 ):
-    """The answer gives the next node its turn, and two nodes stuck in md wait for each other."""
+    """The reply lets the next node move its range, and two nodes stuck in md would deadlock."""
     driver = KernelDriver(lambda: None, hold_deadline_ms=20, notes_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
     freed, deadlines = threading.Event(), []
@@ -382,7 +382,7 @@ async def test_a_move_that_a_failed_write_keeps_in_md_is_not_answered(
 async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_being_moved(
     in_use: KernelArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each of them copies, moves a hold, fails a member and is hastened."""
+    """Each other array blocks four threads: a sync, a range move, `fail` and `hasten`."""
     driver = KernelDriver(lambda: None, notes_dir=tmp_path, root=tmp_path)
     driver._arrays[ARRAY] = _Running(in_use, Watch(in_use, lambda *_: None))
     answers, calls = threading.Event(), 4 * (SMALL_ARRAYS_MAX - 1)
@@ -400,7 +400,7 @@ async def test_a_disk_that_keeps_all_other_arrays_waiting_keeps_no_hold_from_bei
 async def test_an_md_that_does_not_come_back_from_stopping_a_sync_hangs(
     in_use: KernelArray, tmp_path: Path
 ) -> None:
-    """All other hosts hold their writes until it says that nothing is copied."""
+    """Other hosts keep their writes suspended until this host confirms that the sync stopped."""
     driver = KernelDriver(
         lambda: None, write_deadline_ms=50, hold_deadline_ms=50, notes_dir=tmp_path, root=tmp_path
     )
@@ -417,13 +417,13 @@ async def test_an_md_that_does_not_come_back_from_stopping_a_sync_hangs(
 def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever asked may have been told that it is late: it is not asked for again."""
+    """The caller may have timed out already, and will not repeat its request."""
     a_running_array(tmp_path, "active")
     md = {"suspend_lo": 0, "suspend_hi": 0}
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
 
     def write(path: Path, value: str | int) -> None:
-        """The first one waits for a failure; nothing is to be held any more when it returns."""
+        """Withdraw the request to suspend all writes while md is still moving the range."""
         found.ranges.all_held = False
         md[path.name] = int(value)
 
@@ -441,8 +441,8 @@ def test_what_is_asked_for_while_md_moves_a_hold_is_done_as_well(
 def test_no_hold_is_moved_on_while_a_failure_is_pending(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A disk that fails in the first of two steps: a write that went on between them would keep
-    the second one, and this host's md, for ever (Linux 6.1, raid10.c, wait_blocked_dev)."""
+    """A disk fails during the first of two sysfs writes. An application write that resumed between
+    the two would hang the second write, and md, forever (Linux 6.1, raid10.c, wait_blocked_dev)."""
     a_running_array(tmp_path, "active")
     found = KernelArray(array(), read_only=False, notes_dir=tmp_path / "run", root=tmp_path)
     pending, moved = [""], []
@@ -477,7 +477,7 @@ def test_the_link_passes_to_the_cluster_when_the_hosts_own_array_stops(tmp_path)
     ours.link.claim_if_free()
     assert link.resolve() == own
 
-    for removed in (own, link):  # the device goes first, then udev removes the link
+    for removed in (own, link):  # The device disappears first, and then udev removes the link.
         removed.unlink()
         ours.link.claim_if_free()
         assert link.resolve().name == ours.md.dir.name

@@ -1,4 +1,4 @@
-"""Finding md's threads in a made-up /proc."""
+"""Tests of finding md's kernel threads, in a fake /proc."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""No array is created while md's module is still being initialized."""
+"""Tests that no array is created while md's kernel module is still initializing."""
 
 from unittest.mock import Mock
 
@@ -17,7 +17,7 @@ LOADABLE = PARAMETER | {"holders": ""}
         (LOADABLE, True),
         (LOADABLE | {"initstate": "coming\n"}, True),
         (LOADABLE | {"initstate": "live\n"}, False),
-        (PARAMETER, False),  # built in
+        (PARAMETER, False),  # md is built into the kernel.
     ],
 )
 def test_modprobe_comes_first_unless_md_is_ready(tmp_path, monkeypatch, files, waits):

@@ -1,4 +1,4 @@
-"""The NBD server against real clients, its own client, and clients that misbehave."""
+"""Tests of the NBD server with standard clients, mdcluster's client and misbehaving clients."""
 
 import asyncio
 import errno
@@ -45,7 +45,7 @@ GO = proto.encode_option(Option.GO, InfoRequest("").pack())
 
 
 class MemoryBackend:
-    """An array in memory that holds, fails and records on request."""
+    """An in-memory array that records calls. Writes wait for `open`, and I/O raises `failure`."""
 
     def __init__(self, size_bytes: int = 8 * MIB, *, read_only: bool = False) -> None:
         self.size_bytes = size_bytes
@@ -70,7 +70,7 @@ class MemoryBackend:
             raise self.failure
 
     async def begun(self, name: str, count: int) -> None:
-        """Wait until that many calls of `name` have begun."""
+        """Wait until `count` calls of the method `name` have begun."""
         async with asyncio.timeout(TIMEOUT_S), self._changed:
             await self._changed.wait_for(lambda: self._begun[name] >= count)
 
@@ -133,7 +133,7 @@ async def server(path: Path, backend: MemoryBackend) -> AsyncIterator[NbdServer]
 
 
 class RawClient:
-    """Bytes in, bytes out: for what a decent client never sends."""
+    """A client that sends raw bytes, for input that a correct client never sends."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -165,11 +165,11 @@ class RawClient:
         await self.writer.wait_closed()
 
     async def ended(self) -> bytes:
-        """All that still comes until the server ends the connection."""
+        """Return all remaining bytes once the server has closed the connection."""
         async with asyncio.timeout(TIMEOUT_S):
             try:
                 return await self.reader.read()
-            except ConnectionResetError:  # the server closed with bytes of ours unread
+            except ConnectionResetError:  # The server closed without reading all input.
                 return b""
             finally:
                 with suppress(ConnectionError):
@@ -177,7 +177,7 @@ class RawClient:
 
 
 async def settled(condition: Callable[[], bool]) -> None:
-    """Let the loop run until `condition` holds."""
+    """Let the event loop run until `condition` is true."""
     async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110  (nothing announces the end of a connection)
             await asyncio.sleep(0)
@@ -206,7 +206,7 @@ def needs(tool: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(shutil.which(tool) is None, reason=f"{tool} is not installed")
 
 
-# --- real clients ---------------------------------------------------------------------------
+# --- Standard NBD clients -------------------------------------------------------------------
 
 
 @needs("nbdinfo")
@@ -274,7 +274,7 @@ async def test_nbdcopy_both_ways_over_several_connections(
     assert target.read_bytes() == content
 
 
-# --- own client -----------------------------------------------------------------------------
+# --- mdcluster's NBD client -----------------------------------------------------------------
 
 
 async def test_many_requests_in_flight_keep_their_data(
@@ -344,7 +344,7 @@ async def test_requests_in_flight_are_bounded(path: Path, backend: MemoryBackend
         writes = [asyncio.create_task(client.write(n * BLOCK, b"x" * BLOCK)) for n in range(6)]
         read = asyncio.create_task(client.read(0, BLOCK))
         await backend.begun("write", 4)
-        for _ in range(20):  # the other connection is served meanwhile
+        for _ in range(20):  # The other connection is still served.
             await other.read(MIB, BLOCK)
         assert sum(call[0] == "write" for call in backend.calls) == 4
         assert ("read", 0, BLOCK) not in backend.calls
@@ -471,7 +471,7 @@ async def test_the_client_survives_strange_servers(tmp_path: Path, greeting: byt
             await NbdClient.connect(tmp_path / "s", timeout_s=5)
 
 
-# --- handshakes -----------------------------------------------------------------------------
+# --- The NBD handshake ----------------------------------------------------------------------
 
 
 async def test_export_name_with_and_without_padding(server: NbdServer, path: Path) -> None:
@@ -558,7 +558,7 @@ async def test_a_silent_client_is_dropped(
 async def test_random_bytes_do_no_harm(
     server: NbdServer, path: Path, backend: MemoryBackend
 ) -> None:
-    """Garbage after each stage, and valid requests with bytes flipped."""
+    """Send garbage, or a valid request with one bit flipped, after each stage of the handshake."""
     rng = random.Random(3)
     stages = [b"", CLIENT_FLAGS, CLIENT_FLAGS + GO]
     for _ in range(300):
@@ -576,7 +576,7 @@ async def test_random_bytes_do_no_harm(
         assert await good.read(0, 512) == b"y" * 512
 
 
-# --- requests that misbehave ----------------------------------------------------------------
+# --- Invalid and interrupted requests -------------------------------------------------------
 
 
 async def test_refused_requests_leave_the_stream_in_step(
@@ -700,12 +700,12 @@ async def test_close_does_not_wait_for_ever_for_a_held_write(
         await held
 
 
-# --- start and stop -------------------------------------------------------------------------
+# --- Starting and stopping the server -------------------------------------------------------
 
 
 async def test_the_socket_is_private_and_removed(path: Path, backend: MemoryBackend) -> None:
     server = NbdServer(path, "r1", backend)
-    for _ in range(2):  # it can be started again
+    for _ in range(2):  # A stopped server can be started again.
         await server.start()
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
         await server.stop()
@@ -819,6 +819,6 @@ async def test_a_client_that_connects_as_the_server_stops_logs_no_error(tmp_path
     await asyncio.sleep(0)
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(server.path))
-        await asyncio.sleep(0)  # the stop runs in the same turn as the listener's callback, first
+        await asyncio.sleep(0)  # `stop` now runs just before the listener's accept callback.
         await server.stop()
     assert [record.message for record in caplog.records if record.levelno >= logging.ERROR] == []

@@ -1,4 +1,4 @@
-"""The NBD codec: what goes out comes back, and whatever comes in ends in a value or one error."""
+"""Tests of the NBD codec: round trips, malformed input and request validation."""
 
 import errno
 from collections.abc import Callable

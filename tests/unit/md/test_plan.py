@@ -1,4 +1,4 @@
-"""From what runs here to what was committed: exact steps, and any history carried out."""
+"""Tests of the planner, which computes the driver steps from the local to the committed state."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -65,7 +65,7 @@ def steps(state: ArrayState, *members: MemberStatus) -> tuple[Step, ...]:
 
 
 class Model:
-    """The part of the port that plans use, with the refusals of the real drivers."""
+    """A fake driver with the methods that plans call. It refuses the same steps as real drivers."""
 
     def __init__(self) -> None:
         self.members: dict[DeviceId, MemberStatus] | None = None
@@ -162,7 +162,7 @@ class Model:
         )
 
 
-# --- single plans --------------------------------------------------------------------------
+# --- Single plans --------------------------------------------------------------------------
 
 
 def test_not_mine_not_running_nothing_to_do() -> None:
@@ -250,7 +250,7 @@ def test_re_add_of_a_member_that_is_faulty_here() -> None:
 
 @pytest.mark.parametrize("was", [MemberState.IN_SYNC, MemberState.RECOVERING])
 def test_a_failure_that_no_commit_knows_of_is_not_undone_by_one(was: MemberState) -> None:
-    """md has set it faulty by itself, and may have acknowledged writes that it lacks."""
+    """md has set the member faulty by itself, and may have acknowledged writes that missed it."""
     state = replace(array(), members=(member(0), member(1, was)))
     failed = replace(local(1, in_sync=False, faulty=True), blocked=True)
     with pytest.raises(UnseenFailureError, match="faulty on this node, which is not committed"):
@@ -338,19 +338,19 @@ async def test_a_start_that_cannot_run_is_undone() -> None:
     assert model.status() is None
 
 
-# --- whole histories ------------------------------------------------------------------------
+# --- Random histories of changes ------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Pick:
-    """One random choice of a change."""
+    """A random change. `kind` selects the type of change and `which` the member."""
 
     kind: int
     which: int
 
 
 def changed(state: ArrayState, pick: Pick) -> ArrayState:
-    """The state after a valid change of the picked kind, or as it was."""
+    """Return the state after the picked change, or the same state if that change is invalid."""
     changes = [_failed, _removed, _spare_added, _activated, _recovered, _re_added, _stopped]
     return changes[pick.kind % len(changes)](state, pick.which)
 
@@ -409,7 +409,7 @@ def _stopped(state: ArrayState, which: int) -> ArrayState:
 
 
 def _reshaped(state: ArrayState, which: int) -> ArrayState:
-    """As the core does it, or not at all."""
+    """Change the number of roles by the core's rules, or keep the state if they refuse."""
     disks = set_raid_disks(state, SetRaidDisks(ARRAY, which % 5 + 1), force=True)
     return state if isinstance(disks, str) else disks
 
@@ -435,7 +435,7 @@ shapes = st.sampled_from([_reshaped, _resized, lambda state, _: state])
 async def test_any_history_is_carried_out(
     disks: int, history: list[tuple[Callable[[ArrayState, int], ArrayState], int, list[Pick]]]
 ) -> None:
-    """Also by a node that sees only the latest of some changes; the shape is the first of them."""
+    """A node may skip commits, so it applies batches. A reshape or resize starts each batch."""
     state, model = running(array(1, disks)), Model()
     await model.bring(state)
     for shape, which, batch in history:

@@ -1,3 +1,5 @@
+"""Tests of finding a member's failed reads in the kernel log."""
+
 from mdcluster.md.kernel import read_errors
 from mdcluster.md.kernel.read_errors import REQUEST_SECTORS, failed_reads, kernel_log
 

@@ -1,4 +1,4 @@
-"""Sets of sectors, and data that is pieced together from damaged copies."""
+"""Tests of sector ranges, and of salvaging data from damaged copies."""
 
 import random
 
@@ -31,7 +31,7 @@ def test_ranges_behave_as_sets(seed):
 
 
 def copy(text):
-    """From sector 100 on; a dot is a bad sector."""
+    """Return one sector per character of `text`, starting at sector 100. A dot is a bad sector."""
     parts = (poison(n, n + 1) if c == "." else c.encode() * 512 for n, c in enumerate(text, 100))
     return b"".join(parts)
 

@@ -1,4 +1,4 @@
-"""What the self-test says; whether kernels pass is tried in tests/vm/test_selftest.py."""
+"""Tests of the self-test's reporting. `tests/vm/test_selftest.py` runs it on real kernels."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""One thread for all kernel arrays: what makes it check one."""
+"""Tests of when the `Sentinel`, one thread for all kernel arrays, checks an array."""
 
 import os
 import queue
@@ -25,7 +25,7 @@ class Array:
 
 @pytest.fixture
 def watched(monkeypatch):
-    """Starts a sentinel with these arrays; writes to `watched.log` are the kernel's messages."""
+    """Yield a function that adds arrays to a sentinel. Write kernel messages to `watched.log`."""
     monkeypatch.setattr(sentinel, "LOOK_MS", 1)
     monkeypatch.setattr(sentinel, "ARRAYS_PER_ROUND", 0)
     log, feed = os.pipe2(os.O_NONBLOCK)

@@ -1,8 +1,8 @@
-"""Random worlds: hosts that share disks write, copy, fail and die in any order.
+"""Random tests in which hosts on shared disks write, sync, lose disks and crash in any order.
 
-What must hold: a write that was said to be done is never lost; what was read once is not read
-otherwise later, while the member that it came from is in use; and whenever nothing is left to be
-copied, all members in sync are the same.
+No acknowledged write may be lost. A sector must read the same until it is written again, or the
+member that supplied it leaves the array. Whenever no sync is pending, all in-sync members must
+be equal.
 """
 
 import os
@@ -46,7 +46,7 @@ WORLDS = range(*map(int, os.environ.get("MDCLUSTER_WORLDS", "14:21").split(":"))
 
 
 def any_array(shape: tuple[int, int], rng: random.Random) -> ArrayState:
-    """Windows end with chunks of the bitmap, or within them."""
+    """Return a random array. Sync windows may end at a bitmap chunk boundary or inside a chunk."""
     state = array(*shape, rng.choice((64, 128)))
     return replace(
         state,
@@ -58,7 +58,7 @@ def any_array(shape: tuple[int, int], rng: random.Random) -> ArrayState:
 
 
 class World:
-    """Its events; which comes next, the seed says."""
+    """One random run. The seed determines the array and the order of events."""
 
     def __init__(self, folder: Path, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -111,7 +111,7 @@ class World:
             await self.hosts.join(self.rng.choice(idle))
 
     async def power_cut(self) -> None:
-        """Of one or more; what the others read before these are buried counts."""
+        """Crash one or more hosts. The survivors' reads are checked even before the commit."""
         hosts = self.hosts
         while hosts.runners:
             await hosts.power_cut(self.rng.choice(hosts.runners))
@@ -122,7 +122,7 @@ class World:
         await hosts.bury()
 
     async def disk_fails(self) -> None:
-        """For one host, which may die before anybody knows."""
+        """Fail a disk's writes on one host, which may crash before it reports the failure."""
         hosts, disk = self.hosts, self.rng.choice(self.hosts.state.members).device
         if not hosts.runners or not survives_without(hosts.state, disk):
             return
@@ -137,7 +137,7 @@ class World:
         host.faults.lift(rule)
 
     async def rest(self) -> None:
-        """What is rare."""
+        """Run one of the rare events."""
         hosts = self.hosts
         what = self.rng.choice(("hand over", "hand over", "clear", "stop", "pause", "shape"))
         if what == "hand over":
@@ -156,7 +156,7 @@ class World:
             await hosts.commit(SetRaidDisks(ARRAY, self.rng.randint(2, 4)))
 
     async def change(self) -> None:
-        """One that is possible now, and changes something."""
+        """Commit a random membership change that is valid now and has an effect."""
         state, rng, disks = self.hosts.state, self.rng, list(self.disks.paths)
         first = min(state.in_sync, key=lambda m: m.role).device
         new = (DATA_OFFSET_SECTORS, SIZE_SECTORS)
@@ -183,9 +183,9 @@ class World:
 async def test_no_world_loses_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """MDCLUSTER_WORLDS=first:end for others."""
-    monkeypatch.setattr(io_threads, "spawn", lambda work: work())  # in order, so a world replays
-    monkeypatch.setattr(os, "fdatasync", lambda _: None)  # hosts die here, files do not
+    """Set `MDCLUSTER_WORLDS=first:end` to run other seeds."""
+    monkeypatch.setattr(io_threads, "spawn", lambda work: work())  # Inline I/O makes runs repeat.
+    monkeypatch.setattr(os, "fdatasync", lambda _: None)  # Simulated crashes lose no page cache.
     monkeypatch.setattr(os, "RWF_DSYNC", 0, raising=False)
     world = World(tmp_path, seed)
     try:

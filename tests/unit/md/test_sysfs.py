@@ -1,4 +1,4 @@
-"""The binding to md's sysfs, over a tree that looks like the kernel's."""
+"""Tests of the binding to md's sysfs, on a fake directory tree."""
 
 import shutil
 from pathlib import Path
@@ -18,7 +18,7 @@ from mdcluster.md.kernel.sysfs import (
 
 @pytest.fixture
 def root(tmp_path: Path) -> Path:
-    """One array `md_data` of ours with a member sdb, one native array md0, one plain disk."""
+    """A fake /sys with the cluster array `md_data`, its member sdb, and the native array md0."""
     md = tmp_path / "block/md_data/md"
     texts = {
         "metadata_version": "external:mdcluster",
@@ -72,13 +72,13 @@ def test_a_member_is_read(root: Path) -> None:
     ("states", "silent"),
     [
         ({"device/state": "running"}, False),
-        ({"device/state": "blocked"}, True),  # iSCSI and FC, until their path is given up
-        ({"device/state": "Connected"}, False),  # of another kind of disk
-        ({"../device/state": "blocked"}, True),  # of a partition
+        ({"device/state": "blocked"}, True),  # iSCSI and FC show this until the path times out.
+        ({"device/state": "Connected"}, False),  # This is not a SCSI state.
+        ({"../device/state": "blocked"}, True),  # The member is a partition.
         ({"slaves/sda/device/state": "offline", "slaves/sdb/device/state": "blocked"}, True),
         ({"slaves/sda/device/state": "offline", "slaves/sdb/device/state": "running"}, False),
         ({"slaves/dm-1/slaves/sda/device/state": "transport-offline"}, True),
-        ({"dm/name": "mpatha"}, True),  # all its paths are gone
+        ({"dm/name": "mpatha"}, True),  # The multipath device has lost all its paths.
         ({"slaves/loop0/size": "8"}, False),
     ],
 )
@@ -95,7 +95,7 @@ def test_a_device_without_a_path_shows_no_request(
 
 @pytest.mark.parametrize("disk", ["queue", "../queue"])
 def test_accesses_are_counted_of_every_member(root: Path, disk: str) -> None:
-    """Where they are not, no resync would come to an end."""
+    """The driver needs I/O statistics to see a resync's progress."""
     member = ArrayDir("md_data", root).member("sdb")
     member.count_accesses()
     switch = member.block / disk / "iostats"

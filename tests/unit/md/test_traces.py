@@ -1,8 +1,8 @@
-"""What was recorded of a kernel's md, played again on the embedded driver: same events and states.
+"""Replay of the traces of real kernels on the embedded driver, which must behave the same.
 
-Where the two differ stands in DIFFERS: the step from which on, and how (of both kernels, or of the
-one that is named). Up to it all must be equal; arrays of the embedded driver do not outlive it.
-Nothing is waited for but what was recorded, so how fast this machine is makes no difference.
+`DIFFERS` maps a script to the first step that differs, and the reason. A key that starts with a
+Linux version applies to that version only. The comparison ends before that step, or before a
+`restart`, because embedded arrays do not outlive their daemon.
 """
 
 from dataclasses import replace
@@ -18,7 +18,7 @@ from tests.unit.md.trace_player import Line, Player
 from tests.unit.md.trace_replay import SERIES, recorded, replay
 
 LIMIT_S: Final = 20.0
-"""For what was recorded to happen; longest where it does not."""
+"""How long a step may take to reach its recorded state. Only a mismatch waits this long."""
 
 DIFFERS: Final = {
     "last good member": (10, "a kernel holds its failed write until it is unblocked"),
@@ -36,10 +36,10 @@ DIFFERS: Final = {
 
 
 class EmbeddedBench(EmbeddedLab):
-    """The embedded driver, as a bench for scripts."""
+    """An `EmbeddedLab` that can run trace scripts."""
 
     def break_writes(self, device: DeviceId) -> None:
-        """All of the data area, as a disk does: those of a copying, too."""
+        """Fail all writes to the data area, including sync writes, as a broken disk would."""
         super().break_writes(device)
         path = self.path(device)
         rule = self.faults.fail(path, Direction.WRITE, purpose=Purpose.COPY)

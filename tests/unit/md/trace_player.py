@@ -1,8 +1,7 @@
-"""Plays a script of `trace_script` on a bench and writes down what is seen of it: the trace.
+"""Player that runs a script of `trace_script` on a driver and records a trace.
 
-A trace has a line for each step: what was done, what it gave, what came of itself until the step
-was settled, and how things stand then. Nothing in it depends on a path, a time or a kernel's
-numbers.
+A trace has one line per step: the step, its result, the events until it settled, and the state
+afterwards. Traces contain no paths, times or device numbers, so that they can be compared.
 """
 
 import asyncio
@@ -35,19 +34,19 @@ Now = dict[str, Any]
 
 
 class Bench(Lab, Protocol):
-    """What a script is played on: a lab, with members of `BLOCKS` blocks."""
+    """A `Lab` that can run scripts. Its members hold at least `BLOCKS` blocks."""
 
     async def assemble(
         self, state: ArrayState, slot: int = 0, *, read_only: bool = False
     ) -> None: ...
 
     async def restart(self, state: ArrayState) -> None:
-        """Another driver inherits the arrays of this one."""
+        """Replace the driver with a new one that inherits the running arrays."""
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One step. now: how all stands; in a file only what has changed."""
+    """One step of a trace. `now` is the full state, of which a trace file stores the changes."""
 
     do: str
     gives: str
@@ -56,18 +55,18 @@ class Line:
 
 
 Settle = Callable[[Callable[[], Line]], Awaitable[None]]
-"""Waits until a step is settled: what it is given gives the line of the step as it would be now."""
+"""Waits until a step has settled. Its argument returns the step's trace line as of now."""
 
 
 def text_of(line: Line, before: Line | None) -> str:
-    """For a file of traces; before: the line of the step before it."""
+    """Encode `line` as JSON, with only the state that differs from the previous line, `before`."""
     old = before.now if before else {}
     now = {key: value for key, value in line.now.items() if old.get(key) != value}
     return json.dumps({"do": line.do, "gives": line.gives, "events": list(line.events), "now": now})
 
 
 def lines_of(texts: Iterable[str]) -> Iterator[Line]:
-    """A trace of a file."""
+    """Decode the lines of a trace file, and restore the full state in each line."""
     now: Now = {}
     for text in texts:
         found = json.loads(text)
@@ -79,15 +78,15 @@ def lines_of(texts: Iterable[str]) -> Iterator[Line]:
 
 @dataclass(eq=False)
 class Player:
-    """One script on a fresh bench; what still waits at its end is left to the bench's end."""
+    """Runs one script on a fresh bench. Closing the bench ends any calls that are still waiting."""
 
     bench: Bench
     _waiting: dict[str, "asyncio.Task[str]"] = field(default_factory=dict)
     _told: int = 0
-    _state: ArrayState = field(default_factory=array)  # as it is committed
+    _state: ArrayState = field(default_factory=array)  # the array's committed state
 
     async def step(self, step: str, settle: Settle) -> Line:
-        """Play one step. TimeoutError if it does not end."""
+        """Run one step and return its trace line. Raise TimeoutError if the step hangs."""
         name, *words = step.removeprefix("& ").split()
         call = getattr(self, f"_do_{name}")(*words)
         gives = ""
@@ -109,10 +108,10 @@ class Player:
         assert name not in self._waiting, f"{name} is waiting already"
         self._waiting[name] = asyncio.create_task(_in_words(call))
 
-    # --- what is seen --------------------------------------------------------------------------
+    # --- Observing events and state ------------------------------------------------------------
 
     def _events(self) -> list[str]:
-        """Since the step before: members that were told of, then what has ended, by name."""
+        """Return the failures reported since the last step, then the calls that have finished."""
         events = [f"failed {_number(one)}" for one in self.bench.failures()[self._told :]]
         ended = sorted(name for name, task in self._waiting.items() if task.done())
         return events + [f"{name}: {self._waiting[name].result()}" for name in ended]
@@ -137,11 +136,11 @@ class Player:
         }
 
     def _data(self) -> dict[str, str]:
-        """What is on the disks, a letter a block."""
+        """Return the contents of each non-empty disk, as one letter per block."""
         found = {n: letters(self.bench.data_of(device(n))) for n in range(7)}
         return {str(n): text for n, text in found.items() if text.strip(".")}
 
-    # --- calls of the port ---------------------------------------------------------------------
+    # --- Steps that call the driver ------------------------------------------------------------
 
     async def _do_assemble(self, level: str, disks: str, *words: str) -> None:
         options = dict(zip(words[::2], words[1::2], strict=False))
@@ -228,7 +227,7 @@ class Player:
     async def _do_restart(self) -> None:
         await self.bench.restart(self._state)
 
-    # --- programs and disks --------------------------------------------------------------------
+    # --- Steps for application I/O, disk contents and faults -----------------------------------
 
     async def _do_write(self, letter: str, block: str) -> None:
         data = letter.encode() * BLOCK_BYTES
@@ -263,12 +262,11 @@ class Player:
 
 
 def slot_offset_sectors(slot: int) -> int:
-    """Where a slot lies on each member."""
     return SLOT_SECTORS[slot]
 
 
 def letters(data: bytes) -> str:
-    """A letter a block; `.` is an empty one, `?` one that is not all the same."""
+    """Return one letter per block. `.` marks a zeroed block and `?` a block of mixed bytes."""
     found = ""
     for at in range(0, min(len(data), BLOCKS * BLOCK_BYTES), BLOCK_BYTES):
         first = data[at : at + 1]
@@ -278,7 +276,7 @@ def letters(data: bytes) -> str:
 
 
 async def _in_words(call: Awaitable[Any]) -> str:
-    """What a call gives."""
+    """Await `call`, and describe its result or error as text for the trace."""
     try:
         given = await call
     except GateShutError:

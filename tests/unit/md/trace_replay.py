@@ -1,6 +1,6 @@
-"""Plays recorded traces again: the same events and the same states, or where the first differs.
+"""Replay of recorded traces, which reports the first step whose events or state differ.
 
-Nothing is waited for but what was recorded, so how fast this machine is makes no difference.
+Each step waits only until the recorded state is reached, so the machine's speed does not matter.
 """
 
 import asyncio
@@ -14,16 +14,16 @@ from tests.unit.md.trace_player import Line, Player, lines_of
 
 TRACES: Final = Path(__file__).parent / "traces"
 SERIES: Final = ("6.1", "6.12")
-"""The kernels that traces were recorded on."""
+"""The Linux versions on which traces were recorded."""
 
 
 def recorded(series: str) -> dict[str, list[Line]]:
-    """The traces of a kernel, by the name of their script."""
+    """Return the traces recorded on one Linux version, keyed by script name."""
     return lines_by_script((TRACES / f"{series}.jsonl").read_text())
 
 
 def lines_by_script(recording: str) -> dict[str, list[Line]]:
-    """A script that hangs ends where it does."""
+    """Split a recording into traces by script name. The trace of a hung script ends at the hang."""
     texts: dict[str, list[str]] = {}
     for text in recording.splitlines():
         if text.startswith("# "):
@@ -34,15 +34,15 @@ def lines_by_script(recording: str) -> dict[str, list[Line]]:
 
 
 def _comparable(line: Line, early: bool) -> Line:
-    """Whether an array is clean counts from its first `activate` on: before, the driver of a kernel
-    finds no thread of md. What fails in one step has no order between members."""
+    """Sort the events, since failures within a step have no order. `early` means before the first
+    `activate`. The kernel driver finds no md thread then, so `clean` and `pending` are omitted."""
     left_out = ("clean", "pending") if early else ()
     now = {key: value for key, value in line.now.items() if key not in left_out}
     return replace(line, events=tuple(sorted(line.events)), now=now)
 
 
 class Differs(AssertionError):
-    """It does not come to what was recorded; at: the number of the step."""
+    """The replay differs from the recording at step number `at`."""
 
     def __init__(self, at: int, played: Line, wanted: Line) -> None:
         super().__init__(f"step {at}:\n  played   {played}\n  recorded {wanted}")
@@ -50,7 +50,7 @@ class Differs(AssertionError):
 
 
 def comparable(trace: Iterable[Line]) -> list[Line]:
-    """A trace without what differs from one run to another."""
+    """Return the trace without the details that vary between runs."""
     early, found = True, []
     for line in trace:
         early = early and line.do != "activate"
@@ -59,7 +59,7 @@ def comparable(trace: Iterable[Line]) -> list[Line]:
 
 
 async def replay(player: Player, trace: Iterable[Line], limit_s: float = PATIENCE_S) -> None:
-    """Differs where it does not come to what was recorded."""
+    """Replay `trace`. Raise `Differs` if a step does not match the recording within `limit_s`."""
     trace = list(trace)
     early = True
     for at, (line, wanted) in enumerate(zip(trace, comparable(trace), strict=True)):

@@ -1,17 +1,17 @@
-"""Scenarios of which traces are recorded: one step a line, played by `trace_player`.
+"""Scripts from which traces are recorded. `trace_player` runs them, one step per line.
 
-A step is a call of the port (see mdcluster/md/driver.py), or what programs and disks do. Blocks of
-64 KiB, 24 of them; two to a chunk of the bitmap. Members and disks have numbers; what is written is
-a letter, which also names the write: `write a 3`, in the background. A call after `&` may have
-to wait, so nobody waits for it.
+A step is a call of `MdDriver`, an application's I/O or a disk fault. Positions are in blocks of
+64 KiB. A member has 24 blocks, and a bitmap chunk has two. Disks are numbered. `write a 3` fills
+block 3 with the letter a in the background, and the letter also names that write. A call that is
+prefixed with `&` may block, so it runs in the background too.
 
-    assemble LEVEL DISKS [blocks N] [read_only]   with members 0 ... DISKS - 1 in sync
-    add N ROLE [spare|replacement|by_bitmap]      recovering, unless a spare
-    put N LETTER LO HI                            into a member, behind the back of the driver
-    put_slot N SLOT CHUNK...                      the bits of a slot
-    bits N                                        gives the set bits of the own slot
-    break_writes N / break_reads N / heal N       of the data area
-    restart                                       the daemon ends, a new one inherits
+    assemble LEVEL DISKS [blocks N] [read_only]   assemble with members 0 to DISKS - 1 in sync
+    add N ROLE [spare|replacement|by_bitmap]      add disk N, as recovering unless it is a spare
+    put N LETTER LO HI                            write directly to disk N, bypassing the driver
+    put_slot N SLOT CHUNK...                      set these chunks' bits in a bitmap slot of disk N
+    bits N                                        list the set bits of this node's slot on disk N
+    break_writes N / break_reads N / heal N       start or end I/O errors in disk N's data area
+    restart                                       let a new daemon inherit the running array
 """
 
 from typing import Final
@@ -628,5 +628,4 @@ read 9
 
 
 def steps(script: str) -> list[str]:
-    """The steps of a script."""
     return [line.strip() for line in script.splitlines() if line.strip()]
