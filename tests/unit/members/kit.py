@@ -1,4 +1,4 @@
-"""A little cluster of image files for the tests of members: states, entries, a gate."""
+"""Helpers for tests of `mdcluster.members`: image files, array states and a fake host."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ ARRAY = ArrayId("aaaaaaaa-bbbb-cccc-dddd-eeeeeeeeeeee")
 NODES = tuple(NodeId(str(UUID(int=0x100 + n))) for n in range(3))
 LIVES = tuple(Life(node, str(UUID(int=0x200 + n))) for n, node in enumerate(NODES))
 TIMING = Timing(write_deadline_ms=20_000, probe_deadline_ms=20_000)
-"""However busy this machine is."""
+"""Deadlines that are long enough for a busy test machine."""
 NOW_S = 1_700_000_000
 Break = Callable[[int], None]
 
@@ -58,7 +58,7 @@ def image(folder: Path, name: str, size_bytes: int = SIZE_BYTES) -> str:
 
 
 def bad_sectors(path: str, monkeypatch: pytest.MonkeyPatch) -> Break:
-    """For the bytes at which a sector of this image cannot be read any more."""
+    """Return a function that makes the sector at a given byte offset of this image unreadable."""
     bad: list[int] = []
     real = os.preadv
 
@@ -114,7 +114,7 @@ def entry(state: ArrayState, seq: int = 2, term: int = 1) -> Entry:
 
 
 class Host:
-    """One node's members, its gate open in term 1, its clock at 0."""
+    """One node's `Members`. The clock starts at 0, and the write gate is open for 1 s in term 1."""
 
     def __init__(
         self,
@@ -138,7 +138,7 @@ class Host:
             lambda: NOW_S,
             lambda: self._open() if in_use is None else in_use,
         )
-        self.runs = False  # if it does, its md has the members open
+        self.runs = False  # whether this node runs the array, so that md has the members open
 
     def _open(self) -> dict[DeviceId, Identity]:
         paths = self.members.registry.paths if self.runs else {}
@@ -148,7 +148,7 @@ class Host:
         self.entries[one.key] = one
 
     async def create(self, change: CreateArray) -> ArrayState:
-        """Marked, proved, committed in (1, 2), written."""
+        """Write the nonces, commit the new array at version (1, 2), and write its superblocks."""
         problem, nonces = await self.members.write_nonces(1, ARRAY, change.members, False)
         assert problem == "" and len(nonces) == len(change.members)
         state = after(None, change, runners=LIVES)

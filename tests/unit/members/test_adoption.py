@@ -1,4 +1,4 @@
-"""Plain members: what may be taken in, what becomes of them, and how they are given back."""
+"""Tests of adopting plain mdadm arrays into a cluster (`--adopt`), and of `--release`."""
 
 import asyncio
 import shutil
@@ -72,7 +72,6 @@ def state_of(made: Entry) -> ArrayState:
 
 
 def in_cluster(host: Host, **changes: object) -> None:
-    """The host's cluster is another one."""
     known = host.entries[CLUSTER_KEY]
     assert isinstance(known.state, ClusterState)
     host.entries[CLUSTER_KEY] = replace(known, state=replace(known.state, **changes))  # type: ignore[arg-type]
@@ -83,7 +82,7 @@ def entry(state: ArrayState, seq: int = 2, term: int = 1) -> Entry:
 
 
 async def take(host: Host, change: AdoptArray, *, force: bool = False) -> Entry:
-    """Claimed by nonces, committed in (1, 2); not yet written to the members."""
+    """Write and verify the nonces, and commit at version (1, 2), but write no superblocks yet."""
     problem, nonces = await host.members.write_nonces(
         OP, change.array, change.members, force, change
     )
@@ -104,7 +103,7 @@ async def taken(host: Host, change: AdoptArray) -> Entry:
     return made
 
 
-# --- what an array is --------------------------------------------------------------------------
+# --- Reading a plain array ---------------------------------------------------------------------
 
 
 def test_all_of_a_plain_array_is_kept(array: PlainArray) -> None:
@@ -138,10 +137,11 @@ def test_a_raid10_is_resynced_from_whole_rows(tmp_path: Path) -> None:
     array = plain_array(tmp_path, level=10, disks=4, resync=5 * 1024, bitmap=False)
     state = adopt(array.paths).state
     assert (state.level, state.layout, state.chunk_sectors) == (10, 0x102, 1024)
-    assert state.resync_sectors == 2 * 1024  # two rows of two chunks are whole
+    assert state.resync_sectors == 2 * 1024  # Five chunks fill two whole rows of two chunks.
     for role in range(4):
         array.change(role, lambda one: replace(one, layout=0x103))
-    assert adopt(array.paths).state.resync_sectors == 3 * 1024  # of three copies: 15 of 16 places
+    # With three copies, five chunks fill 15 cells, which is three whole rows of four.
+    assert adopt(array.paths).state.resync_sectors == 3 * 1024
 
 
 def test_an_array_that_was_not_stopped_is_resynced(tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ def test_a_degraded_array_and_a_spare(tmp_path: Path) -> None:
 
 
 def test_the_bitmap_of_a_spare_causes_no_resync(tmp_path: Path) -> None:
-    """As mdadm --create and --add leave it (super1.c, write_bitmap1): all bits set, no event."""
+    """mdadm leaves a spare's bitmap with all bits set and 0 events (super1.c, write_bitmap1)."""
     array = plain_array(tmp_path, disks=3)
     roles = (0, 1, *[sb.ROLE_SPARE] * 126)
     for number in range(3):
@@ -175,7 +175,7 @@ def test_the_bitmap_of_a_spare_causes_no_resync(tmp_path: Path) -> None:
     assert state.resync_sectors is None
 
 
-# --- what is refused ---------------------------------------------------------------------------
+# --- Arrays that cannot be adopted -------------------------------------------------------------
 
 
 def test_every_active_member_must_be_named(array: PlainArray) -> None:
@@ -185,7 +185,7 @@ def test_every_active_member_must_be_named(array: PlainArray) -> None:
 
 def test_a_stale_member_is_left_out(array: PlainArray) -> None:
     array.change(0, lambda one: replace(one, events=plain.EVENTS + 1))
-    adopt(array.paths)  # one apart is as good as equal
+    adopt(array.paths)  # Event counts may differ by one.
     array.change(0, lambda one: replace(one, events=plain.EVENTS + 2))
     with pytest.raises(MembersError, match="plain1 is out of date"):
         adopt(array.paths)
@@ -199,7 +199,7 @@ def test_a_failed_member_is_left_out(array: PlainArray) -> None:
 
 @pytest.mark.parametrize("behind", [0, 1, 6])
 def test_two_halves_that_went_on_alone(array: PlainArray, behind: int) -> None:
-    """Neither is taken for a spare, to be copied over: it may hold what the other one lacks."""
+    """Neither half may become a spare and be overwritten, since each may hold unique data."""
     rest = [sb.ROLE_SPARE] * 126
     array.change(0, lambda one: replace(one, dev_roles=(0, sb.ROLE_SPARE, *rest)))
     array.change(
@@ -212,8 +212,8 @@ def test_two_halves_that_went_on_alone(array: PlainArray, behind: int) -> None:
 
 
 def test_a_spare_that_had_just_begun_to_recover(array: PlainArray) -> None:
-    """md was killed between the two superblocks that give a spare its role: one has its role, the
-    other one, an event behind, says nothing of recovery yet. It has none of the data."""
+    """The host crashed while md was activating a spare. The mirror's superblock gives the spare a
+    role, but the spare's own is one event behind and shows no recovery. The spare has no data."""
     array.change(
         0,
         lambda one: replace(
@@ -253,7 +253,7 @@ def test_a_bad_block_log_with_entries(array: PlainArray) -> None:
 
 
 def test_what_a_newer_md_has_written(array: PlainArray) -> None:
-    """Linux 6.19 keeps the array's block size where there was padding."""
+    """Linux 6.19 stores the array's block size in former padding of the superblock."""
     array.change(0, lambda one: replace(one, pad3=struct.pack("<I28x", 512)))
     adopt(array.paths)
     array.change(0, lambda one: replace(one, pad3=struct.pack("<I28x", 4096)))
@@ -288,7 +288,7 @@ def test_a_damaged_superblock_is_refused(array: PlainArray, bytes_: bytes) -> No
         adopt(array.paths)
 
 
-# --- taking it in ------------------------------------------------------------------------------
+# --- Adopting an array -------------------------------------------------------------------------
 
 
 async def test_taken_in_it_is_the_clusters(array: PlainArray, tmp_path: Path) -> None:
@@ -316,7 +316,7 @@ async def test_what_is_abandoned_is_as_it_was(array: PlainArray, tmp_path: Path)
 
 
 async def test_a_nonce_left_behind_is_not_put_back(array: PlainArray, tmp_path: Path) -> None:
-    """Its writer died; the next one that is abandoned leaves no trace of either."""
+    """The first writer died. Abandoning the second adoption must remove both writers' nonces."""
     before = whole(array.paths)
     await take(Host(tmp_path), adopt(array.paths))
     other = Host(tmp_path, 1)
@@ -335,7 +335,7 @@ async def test_members_that_changed_meanwhile(array: PlainArray, tmp_path: Path)
 
 
 async def test_the_next_writer_goes_on_in_the_middle(array: PlainArray, tmp_path: Path) -> None:
-    """Killed with one member written: the other one is plain, and shows its nonce."""
+    """The writer died after converting one member. The other is still plain, and has its nonce."""
     first, before = Host(tmp_path), data_of(array)
     made = await take(first, adopt(array.paths))
     alone = replace(state_of(made), members=state_of(made).members[:1], next_number=1)
@@ -354,12 +354,12 @@ async def test_the_next_writer_goes_on_in_the_middle(array: PlainArray, tmp_path
 async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
     array: PlainArray, tmp_path: Path, has_ring: bool
 ) -> None:
-    """A power cut between the superblocks, then a host that starts the plain half: it has what the
-    other one lacks, and no bitmap tells."""
+    """After a power cut between the two superblock writes, a host runs the plain member with mdadm.
+    That member now has newer data, which no bitmap records."""
     first = Host(tmp_path)
     made = await take(first, adopt(array.paths))
     state = state_of(made)
-    if has_ring:  # the cut came between this member's ring and its superblock
+    if has_ring:  # The power failed between this member's ring write and its superblock write.
         with open(array.paths[1], "rb") as file:
             start = file.read(NONCE_OFFSET_BYTES + 4096)
         await first.members.write_superblocks(made)
@@ -396,7 +396,7 @@ async def test_a_half_that_mdadm_has_written_to_since_is_left_alone(
 async def test_stock_md_started_it_meanwhile(
     array: PlainArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The writer died after the commit, and somebody uses the plain array by now."""
+    """The writer died after the commit, and stock md has assembled the plain array since."""
     made, before = await take(Host(tmp_path), adopt(array.paths)), whole(array.paths)
 
     def busy(path: str) -> Hold:
@@ -416,7 +416,7 @@ async def test_stock_md_started_it_meanwhile(
 async def test_held_from_its_nonce_to_its_superblock(
     array: PlainArray, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each close of what was written has udev look, and mdadm take what looks plain."""
+    """A close after a write triggers udev, and mdadm would assemble a member that looks plain."""
     held: list[str] = []
 
     class Watched(Hold):
@@ -442,15 +442,15 @@ async def test_held_from_its_nonce_to_its_superblock(
     await host.members.drop_nonces(OP)
     assert held == []
     await take(host, adopt(array.paths))
-    await host.members.paths_of(state_of(made))  # committed by another writer: to be run here
+    # Another writer has committed the adoption, and this node now starts the array.
+    await host.members.paths_of(state_of(made))
     assert held == []
 
 
 async def test_an_area_with_fewer_rings_than_voters(tmp_path: Path) -> None:
-    """1 MiB before the data, as old mdadm left it: four rings, of which each writer has one.
+    """Old mdadm left 1 MiB before the data. That holds four rings, and each writer must get one.
 
-    Or a member would be taken for an old copy whose superblock is torn, or was put back by a late
-    writer."""
+    Otherwise a member whose superblock is torn or overwritten late would look like an old copy."""
     array = plain_array(tmp_path, data_offset_sectors=2048)
     nodes = kit.NODES[0], *(NodeId(str(UUID(int=0x900 + i))) for i in range(3)), kit.NODES[2]
     host, first = Host(tmp_path, 2), Host(tmp_path, 0)
@@ -474,11 +474,11 @@ async def test_an_area_with_fewer_rings_than_voters(tmp_path: Path) -> None:
     assert [on_disk(path).all_problems for path in array.paths] == [(), ()]
 
 
-# --- giving it back ----------------------------------------------------------------------------
+# --- Releasing an array ------------------------------------------------------------------------
 
 
 def given_back(made: Entry, stamp: Stamp = Stamp(1, 4)) -> Entry:  # noqa: B008
-    """As the writer's pipeline commits it: the stamp of the release stays with it."""
+    """Return the entry that the writer commits for `--release`, with `released_at` set."""
     released = after(state_of(made), ReleaseArray(state_of(made).uuid))
     return Entry(made.key, stamp, replace(released, released_at=stamp))
 
@@ -499,7 +499,7 @@ async def test_given_back_it_is_plain(array: PlainArray, tmp_path: Path) -> None
 
 
 async def test_a_plain_member_is_left_alone(array: PlainArray, tmp_path: Path) -> None:
-    """It may be in use by stock md already; a retry, or another writer, changes nothing."""
+    """Stock md may already use the member, so neither a retry nor another writer may change it."""
     host = Host(tmp_path)
     made = await taken(host, adopt(array.paths))
     await host.members.write_superblocks(given_back(made))
@@ -509,7 +509,7 @@ async def test_a_plain_member_is_left_alone(array: PlainArray, tmp_path: Path) -
     written, failed = await second.members.write_superblocks(given_back(made, Stamp(2, 2)))
     assert (len(written), failed) == (2, ())
     assert whole(array.paths) == before
-    old = replace(made, stamp=Stamp(3, 2))  # nor does one that has not heard of the release
+    old = replace(made, stamp=Stamp(3, 2))  # This writer does not know of the release.
     written, failed = await second.members.write_superblocks(old)
     assert written == () and all("it was released" in why for _, why in failed)
     assert whole(array.paths) == before
@@ -518,7 +518,7 @@ async def test_a_plain_member_is_left_alone(array: PlainArray, tmp_path: Path) -
 async def test_whoever_finishes_a_release_writes_its_stamp(
     array: PlainArray, tmp_path: Path
 ) -> None:
-    """Or stock md would take the members that the second writer made plain for the newer ones."""
+    """Otherwise stock md would consider the members that the second writer released to be newer."""
     host = Host(tmp_path)
     back = given_back(await taken(host, adopt(array.paths)))
     await host.members.write_superblocks(replace(back, stamp=Stamp(2, 2)))
@@ -527,12 +527,12 @@ async def test_whoever_finishes_a_release_writes_its_stamp(
 
 
 async def test_release_goes_on_in_the_middle(array: PlainArray, tmp_path: Path) -> None:
-    """Killed between superblock and header, or with a torn superblock: a retry completes it."""
+    """A retry completes a release that left a torn superblock or a cluster header behind."""
     host = Host(tmp_path)
     made = await taken(host, adopt(array.paths))
     back = given_back(made)
     torn = whole(array.paths)[1][sb.SUPER_OFFSET_BYTES :][:2048]
-    array.change(0, lambda one: one)  # plain, but the header of the area is there
+    array.change(0, lambda one: one)  # The superblock is plain, but the cluster header remains.
     plain.patch(array.paths[1], sb.SUPER_OFFSET_BYTES, torn[:300] + bytes(100))
     written, failed = await Host(tmp_path, 1).members.write_superblocks(replace(back))
     assert (len(written), failed) == (2, ())
@@ -543,7 +543,7 @@ async def test_release_goes_on_in_the_middle(array: PlainArray, tmp_path: Path) 
 
 @pytest.mark.parametrize("then", ["commit", "release"])
 async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp_path, then):
-    """Its writer was frozen between the check of its lease and the write."""
+    """The releasing writer was frozen between its lease check and its superblock write."""
     host = Host(tmp_path)
     await host.members.write_superblocks(given_back(await taken(host, adopt(array.paths))))
     late = [data[sb.SUPER_OFFSET_BYTES :][: sb.BLOCK] for data in whole(array.paths)]
@@ -568,7 +568,7 @@ async def test_a_release_that_lands_after_the_next_adoption_is_undone(array, tmp
 async def test_an_interrupted_release_is_not_taken_for_a_late_one(array, tmp_path):
     host = Host(tmp_path)
     made = await taken(host, adopt(array.paths))
-    for index in (0, 1):  # plain, with the cluster area still there
+    for index in (0, 1):  # The superblocks become plain, but the cluster areas remain.
         array.change(index, lambda one: replace(one, events=Stamp(1, 4).events))
     before = whole(array.paths)
     written, failed = await Host(tmp_path, 1).members.write_superblocks(entry(made.state, term=3))
@@ -586,7 +586,7 @@ async def test_the_gate_is_asked(array: PlainArray, tmp_path: Path) -> None:
 
 
 async def test_a_failed_member_stays_guarded(array: PlainArray, tmp_path: Path) -> None:
-    """It is out of date: stock md must not take it for the array."""
+    """The failed member is out of date, so stock md must not assemble the array from it."""
     host = Host(tmp_path)
     made = await taken(host, adopt(array.paths))
     state = state_of(made)
@@ -597,7 +597,7 @@ async def test_a_failed_member_stays_guarded(array: PlainArray, tmp_path: Path) 
 
 
 async def test_a_cluster_that_is_no_more_is_taken_over(array: PlainArray, tmp_path: Path) -> None:
-    """The way out if every state directory is lost: by force, and all of it is resynced."""
+    """If all state directories are lost, `--force` adopts the array and resyncs all of it."""
     await taken(Host(tmp_path), adopt(array.paths))
     heir = Host(tmp_path, 1)
     in_cluster(heir, uuid=str(UUID(int=0xC2)), name="heir")
@@ -614,7 +614,7 @@ async def test_a_cluster_that_is_no_more_is_taken_over(array: PlainArray, tmp_pa
 
 
 def test_what_is_left_of_a_cluster_that_is_no_more(tmp_path: Path) -> None:
-    """Its hosts went with a disk, or while one recovered: no mdadm starts the rest of the array."""
+    """The cluster was lost along with a disk, or during a recovery. mdadm cannot start the rest."""
     left = committed(tmp_path, 3)
 
     def roles(*numbers: int) -> list[tuple[int, MemberState]]:
@@ -643,7 +643,7 @@ def test_the_member_that_had_failed_is_not_taken_over_alone(tmp_path: Path) -> N
 
 
 def test_mdadm_agrees(array: PlainArray, tmp_path: Path) -> None:
-    """Stock mdadm prints the members in all three states; only the plain ones are clean to it."""
+    """Stock mdadm examines a member before adoption, while it is adopted, and after release."""
     if shutil.which("mdadm") is None:
         pytest.skip("mdadm is not installed")
 

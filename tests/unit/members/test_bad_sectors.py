@@ -1,4 +1,4 @@
-"""A sector that cannot be read costs no member, unless it is needed to know whose that is."""
+"""Tests that a bad metadata sector fails no member, unless it is needed to identify the disk."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_a_new_writer_finds_and_writes_it(
     assert host.members.paths == {kit.device(n): path for n, path in enumerate(paths)}
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert (len(written), failed) == (2, ())
-    monkeypatch.undo()  # a disk puts a good sector in the place of a bad one that is written
+    monkeypatch.undo()  # A real disk remaps a bad sector when it is written.
     found = on_disk(paths[0])
     assert found.superblock is not None and found.superblock.seq == 4
     assert found.all_problems == ()

@@ -1,4 +1,4 @@
-"""--zero-superblock on image files: what goes, what stays, and what is refused."""
+"""Tests of `--zero-superblock` on image files: the erased bytes, and the refusals."""
 
 import os
 import shutil
@@ -31,7 +31,7 @@ def taken(path: str, offset_bytes: int, length_bytes: int) -> bytes:
 
 
 async def removed(host: Host, folder: Path) -> str:
-    """A member that was: the array and the cluster go on without it."""
+    """Create an array, fail and remove its second member, and return that member's path."""
     paths = image(folder, "a"), image(folder, "b")
     state = await host.create(kit.creation(*paths, clean=True))
     change = FailMember(ARRAY, GONE, "told to"), RemoveMember(ARRAY, GONE)
@@ -47,7 +47,8 @@ async def test_all_that_makes_it_a_member_goes_and_no_more(tmp_path: Path) -> No
     host = Host(tmp_path)
     path = await removed(host, tmp_path)
     size = os.path.getsize(path)
-    places = (size - 16 * sb.SECTOR & ~4095, (size & ~65535) - 65536)  # 1.0, 0.90
+    # md's metadata versions 1.0 and 0.90 keep their superblocks at these offsets.
+    places = (size - 16 * sb.SECTOR & ~4095, (size & ~65535) - 65536)
     for at in places:
         patch(path, at, sb.MAGIC.to_bytes(4, "little") + bytes(range(200)))
     before = Path(path).read_bytes()
@@ -66,7 +67,7 @@ async def test_all_that_makes_it_a_member_goes_and_no_more(tmp_path: Path) -> No
 
 @compares
 async def test_it_leaves_a_plain_device_as_mdadm_does(tmp_path: Path) -> None:
-    """Bytes of the superblock; the cluster's area is nothing to mdadm."""
+    """Only the bytes up to the superblock's end are compared, as mdadm ignores the cluster area."""
     host = Host(tmp_path)
     path = await removed(host, tmp_path)
     found = look(path).superblock
@@ -125,7 +126,7 @@ async def test_what_is_just_being_taken_and_a_clone_stay(tmp_path: Path) -> None
 
 
 async def test_a_claim_that_nobody_has_goes_alone(tmp_path: Path) -> None:
-    """Its writer died: what else stands there is not the cluster's."""
+    """The writer died after it wrote the nonce. The disk's other data is not the cluster's."""
     path = image(tmp_path, "new")
     patch(path, sb.SUPER_OFFSET_BYTES, b"somebody's")
     first, host = Host(tmp_path), Host(tmp_path)

@@ -1,4 +1,4 @@
-"""How much of an md-cluster array has to be resynced when it is adopted."""
+"""Tests of how much of an md-cluster array must be resynced when it is adopted."""
 
 import pytest
 

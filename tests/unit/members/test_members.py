@@ -1,4 +1,4 @@
-"""Members on image files: commits, nonces, prepare rounds, slots, probes, and what is refused."""
+"""Tests of `Members` on image files: superblocks, nonces, prepare rounds, slots and probes."""
 
 import asyncio
 import os
@@ -75,7 +75,7 @@ def block(path: str, offset_bytes: int, length_bytes: int = BLOCK) -> bytes:
         return file.read(length_bytes)
 
 
-# --- commits -------------------------------------------------------------------------------------
+# --- Writing commits to the members --------------------------------------------------------------
 
 
 async def test_a_creation_leaves_whole_members(host: Host, pair: tuple[str, str]) -> None:
@@ -107,7 +107,7 @@ async def test_commits_follow_each_other_in_ring_and_superblock(
 async def test_new_stamps_alone_do_not_push_changes_out_of_the_ring(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """They take turns in two places, so that the newest record is never written over."""
+    """Such commits alternate between two ring records, so the newest is never overwritten."""
     host.runs = True
     state = await host.create(kit.creation(*pair))
     changed = after(state, LeaveRunner(ARRAY, kit.LIVES[1]))
@@ -141,7 +141,7 @@ async def test_an_old_copy_is_not_written_or_it_would_pass_for_the_real_one(
 async def test_nor_while_the_array_is_stopped_and_the_writer_the_same(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """Nobody has the device open: what was known of it may not be so any more."""
+    """No process has the device open, so the writer's cached knowledge of it may be stale."""
     state = await host.create(kit.creation(*pair, clean=True))
     old = Path(pair[1]).read_bytes()
     stopped = after(state, StopArray(ARRAY))
@@ -155,7 +155,7 @@ async def test_nor_while_the_array_is_stopped_and_the_writer_the_same(
 async def test_nothing_is_written_to_the_disk_that_took_the_place_of_a_member(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """Others run the array, this node does not: here nothing keeps the name from another disk."""
+    """Only other nodes run the array, so on this node the path can come to name another disk."""
     state = await host.create(kit.creation(*pair, clean=True))
     foreign = bytes(4096) + b"of somebody else" * 100_000
     with Path(pair[1]).open("r+b") as file:
@@ -168,7 +168,7 @@ async def test_nothing_is_written_to_the_disk_that_took_the_place_of_a_member(
 async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """What was copied to it before its checkpoint is not copied again."""
+    """The recovery would not copy the range below its checkpoint again."""
     host.runs = True
     state = await host.create(kit.creation(*pair, clean=True))
     failed_one = kit.device(1)
@@ -195,7 +195,7 @@ async def test_an_old_copy_of_a_member_that_recovers_is_not_written(
 async def test_an_older_superblock_of_a_late_writer_makes_no_old_copy(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """The rings show that the member was written to since."""
+    """The rings show that the member has received newer commits than its superblock says."""
     state = await host.create(kit.creation(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES, BLOCK)
     await host.members.write_superblocks(entry(state, 4))
@@ -287,7 +287,7 @@ async def test_a_device_given_away_is_not_taken_back(
     assert not any(block(pair[0], NONCE_OFFSET_BYTES))
     theirs = replace(superblock(pair[0]), set_uuid=UUID(int=7), device_uuid=UUID(int=8))
     patch(pair[0], SUPER_OFFSET_BYTES, encode(theirs))
-    patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))  # as a mkfs may leave it
+    patch(pair[1], SUPER_OFFSET_BYTES, bytes(BLOCK))  # mkfs may zero the superblock like this.
     before = [block(path, 0, kit.SIZE_BYTES) for path in pair]
     assert "overwritten" in await host.members.probe(state, kit.device(0))
     assert "exchanged" in await host.members.clear_own_slot(state, 0)
@@ -357,7 +357,7 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
     at = slot_offset_sectors(state, 1) * SECTOR
     patch(pair[0], at, b"\x5a" * 16)
     header_at = header(pair[0]).area.header_offset_bytes
-    for copy in range(2):  # each is torn after its first sector
+    for copy in range(2):  # Tear each header copy after its first sector.
         patch(pair[0], header_at(copy) + SECTOR, b"?" * SECTOR)
     again = Host(tmp_path)
     again.knows(entry(state))
@@ -370,7 +370,7 @@ async def test_damaged_headers_do_not_cost_the_bits_behind_them(
 
 @pytest.mark.parametrize("part", ["superblock", "headers"])
 async def test_no_write_hides_a_foreign_one(host, pair, part):
-    """Not even in the same term, on a disk that md has open."""
+    """The writer must notice the foreign write even within one term, while md has the disk open."""
     host.runs = True
     state = await host.create(kit.creation(*pair))
     at = SUPER_OFFSET_BYTES if part == "superblock" else header(pair[0]).area.offset_bytes
@@ -424,7 +424,7 @@ def test_a_record_keeps_the_latest_outcomes_that_fit() -> None:
     assert kept.recent and kept.recent[-1] == long[-1] and kept.state == state
 
 
-# --- nonces --------------------------------------------------------------------------------------
+# --- Claiming new disks with nonces --------------------------------------------------------------
 
 
 async def test_nonces_are_put_back_byte_for_byte(host: Host, pair: tuple[str, str]) -> None:
@@ -441,7 +441,7 @@ async def test_nonces_are_put_back_byte_for_byte(host: Host, pair: tuple[str, st
 async def test_a_disk_that_another_host_uses_is_not_taken(
     host: Host, pair: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may be mounted there and nowhere else; --force does not change that."""
+    """The disk may be mounted on only one host, and `--force` does not override that."""
     change = kit.creation(*pair)
     _, nonces = await host.members.write_nonces(9, ARRAY, change.members, True)
     claims = [Claim(device, "", value) for device, value in nonces]
@@ -450,7 +450,7 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
         raise MembersError(f"{path}: Device or resource busy")
 
     monkeypatch.setattr("mdcluster.members.members.hold", busy)
-    assert (await host.members.prepare(claims)).missing == ()  # it has marked them itself
+    assert (await host.members.prepare(claims)).missing == ()  # This host wrote the nonces.
     missing = (await Host(tmp_path, 1).members.prepare(claims)).missing
     assert [device for device, _ in missing] == [kit.device(0), kit.device(1)]
     assert "busy" in missing[0][1]
@@ -459,10 +459,10 @@ async def test_a_disk_that_another_host_uses_is_not_taken(
 async def test_what_a_writer_marked_before_it_stood_down_can_be_taken_later(
     host: Host, pair: tuple[str, str], tmp_path: Path
 ) -> None:
-    """Its successor wrote the superblocks, and the disks were given back since."""
+    """The next writer has claimed the disks anew, so this node's old claim must not block that."""
     change = kit.creation(*pair)
     assert (await host.members.write_nonces(9, ARRAY, change.members, False))[0] == ""
-    host.now_ms = 1000  # its lease ends
+    host.now_ms = 1000  # The writer's lease ends.
     assert await host.members.write_superblocks(entry(after(None, change))) == ((), ())
     _, nonces = await Host(tmp_path, 1).members.write_nonces(9, ARRAY, change.members, False)
     claims = [Claim(device, "", value) for device, value in nonces]
@@ -481,8 +481,8 @@ async def test_nothing_is_put_back_over_a_committed_member(
 async def test_a_re_add_is_of_the_very_member(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    """What else stands in its place has nothing of what the bitmaps take for granted. It may have
-    another path where it was named."""
+    """A bitmap-based recovery assumes the member's old data, which any other disk lacks. The
+    member's path may differ on the node where the command ran."""
     state = await host.create(kit.creation(*pair))
     host.knows(entry(after(state, FailMember(ARRAY, kit.device(1), "told to")), seq=4))
     member = kit.new_member(pair[1], 1, 1)
@@ -529,7 +529,7 @@ OTHER = ArrayId(str(UUID(int=9)))
 
 
 async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, str]) -> None:
-    """At once, one behind the other, and when one of them is committed but not yet written."""
+    """The second claim fails during the first, after it, and once the first is committed."""
     change = kit.creation(*pair)
     calls = (host.members.write_nonces(op, OTHER, change.members, False) for op in (1, 2))
     answers = await asyncio.gather(*calls)
@@ -544,7 +544,7 @@ async def test_two_changes_do_not_take_one_device(host: Host, pair: tuple[str, s
 
 
 async def cut_short(host: Host, *paths: str) -> Entry:
-    """All hosts die between the commit of a creation and the first superblock; what is left."""
+    """Return the entry of a creation whose hosts all died before they wrote any superblock."""
     change = kit.creation(*paths)
     assert (await host.members.write_nonces(1, ARRAY, change.members, True))[0] == ""
     return entry(after(None, change, runners=kit.LIVES))
@@ -554,7 +554,7 @@ async def test_a_creation_cut_short_by_a_power_cut_is_completed(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
     theirs = replace(some_superblock(), set_uuid=UUID(int=7), device_uuid=UUID(int=8))
-    patch(pair[1], SUPER_OFFSET_BYTES, encode(theirs))  # --force has overruled that
+    patch(pair[1], SUPER_OFFSET_BYTES, encode(theirs))  # `--force` overrides this old superblock.
     made = await cut_short(host, *pair)
     again = Host(tmp_path, 1)
     again.knows(made)
@@ -573,7 +573,7 @@ async def test_but_never_on_a_device_that_was_used_for_something_else_since(
     before = Path(pair[1]).read_bytes()
     again = Host(tmp_path, 1)
     again.knows(made)
-    for asked in (host, again):  # one of them knows where it was
+    for asked in (host, again):  # Only `host` remembers the device's path.
         written, failed = await asked.members.write_superblocks(made)
         assert written == (kit.device(0),) and len(failed) == 1
     found = await again.members.prepare([Claim(kit.device(1), "", b"")])
@@ -620,7 +620,7 @@ async def test_what_has_been_taken_since_it_was_looked_at_is_not_marked(
 def test_two_paths_to_one_disk_leave_it_as_it_was(
     tmp_path: Path, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both were looked at before either was marked."""
+    """Both paths were scanned before either nonce was written."""
     disk, theirs = image(tmp_path, "disk"), b"somebody's data".ljust(BLOCK, b"!")
     patch(disk, NONCE_OFFSET_BYTES, theirs)
     seen, check = look(disk), host.gate.check
@@ -633,7 +633,7 @@ def test_two_paths_to_one_disk_leave_it_as_it_was(
 
 
 def test_a_hold_that_nobody_has_any_more_ends(tmp_path: Path) -> None:
-    """That of a device which was marked too late: it could never be taken again."""
+    """Otherwise a claim that finishes after its deadline would lock the device forever."""
     fd = os.open(image(tmp_path, "disk"), os.O_RDONLY)
     Hold(fd)
     with pytest.raises(OSError, match="Bad file descriptor"):
@@ -653,7 +653,7 @@ async def test_devices_in_use_by_others_need_force(
 async def test_what_went_on_without_the_members_needs_force(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """An array was taken over from the member that had failed: the good one is not to be lost."""
+    """The array was adopted from its failed member, so the good member may hold newer data."""
     state = await host.create(kit.creation(*pair, clean=True))
     failed = after(state, FailMember(ARRAY, kit.device(1), "EIO"))
     await host.members.write_superblocks(entry(failed, 4))
@@ -668,7 +668,7 @@ async def test_what_went_on_without_the_members_needs_force(
 async def test_a_new_member_with_larger_blocks_needs_force(
     tmp_path: Path, host: Host, pair: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With it, a file system or partition table made for smaller ones would not be found."""
+    """Larger blocks would hide a file system or partition table made for smaller blocks."""
     await host.create(kit.creation(*pair, clean=True))
     new = kit.new_member(image(tmp_path, "c"), 2, -1)
     sizes = property(lambda reader: 4096 if reader.path == new.path else 512)
@@ -710,7 +710,7 @@ async def test_a_new_member_of_a_running_array(
     assert on_disk(third).all_problems == () and superblock(third).role == 0xFFFF
 
 
-# --- prepare -------------------------------------------------------------------------------------
+# --- Verifying members in a prepare round --------------------------------------------------------
 
 
 async def claims_of(host: Host, *paths: str) -> list[Claim]:
@@ -764,7 +764,7 @@ async def test_known_devices_show_their_stamp(
 async def test_a_member_that_comes_back_shows_its_newest_commit(
     tmp_path: Path, host: Host, pair: tuple[str, str]
 ) -> None:
-    """Also where a late writer has put an older superblock over a newer one."""
+    """The newest commit counts even if a former writer's late write restored an old superblock."""
     state = await host.create(kit.creation(*pair, clean=True))
     old = block(pair[1], SUPER_OFFSET_BYTES)
     await host.members.write_superblocks(entry(state, 4))
@@ -784,7 +784,7 @@ async def test_a_member_that_comes_back_shows_its_newest_commit(
 async def test_a_late_question_after_the_commit_loses_no_member(
     host: Host, pair: tuple[str, str]
 ) -> None:
-    """Its nonce is gone by then, but its superblock tells where it is."""
+    """The commit has erased the nonce, but the superblock still identifies the member."""
     claims = await claims_of(host, *pair)
     state = after(None, kit.creation(*pair), runners=kit.LIVES)
     host.knows(entry(state))
@@ -805,7 +805,7 @@ async def test_stamps_of_another_cluster_do_not_count(
     assert proved.found == () and "belongs to cluster lab" in proved.missing[0][1]
 
 
-# --- slots and probes ----------------------------------------------------------------------------
+# --- Bitmap slots, probes and size changes -------------------------------------------------------
 
 
 async def test_slots_are_zeroed_one_at_a_time(host: Host, pair: tuple[str, str]) -> None:
@@ -884,7 +884,7 @@ async def test_the_header_follows_the_size(host: Host, pair: tuple[str, str]) ->
 
 
 def test_slots_stay_where_they_are_when_the_size_changes() -> None:
-    """Of 128 MiB a page has room for the bits; the next slot begins behind the second one."""
+    """The bitmap needs two pages per slot. The slots must not move when a shrink needs only one."""
     asked = kit.creation("/dev/x", "/dev/y", clean=True)
     members = tuple(replace(new, data_size_sectors=1 << 20) for new in asked.members)
     large = replace(asked, members=members, size_sectors=300_000, bitmap_chunk_sectors=8)

@@ -1,4 +1,4 @@
-"""Paths of a multipath map that neither udev nor multipathd has seen yet."""
+"""Tests of recognising multipath paths that neither udev nor multipathd has seen yet."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Committed state to superblock; stock mdadm as the oracle where it is installed."""
+"""Tests of building superblocks from committed state, checked by stock mdadm if it is installed."""
 
 import shutil
 import subprocess
@@ -147,7 +147,7 @@ SPARE = AddMember(kit.ARRAY, kit.new_member("/c", 2, -1))
 
 
 def examined(path: str, state: ArrayState, number: int) -> str:
-    """What mdadm says of this member."""
+    """Write member `number`'s superblock to `path`, and return the output of `mdadm --examine`."""
     with open(path, "r+b") as file:
         file.seek(SUPER_OFFSET_BYTES)
         file.write(encode(project(state, STAMP, state.members[number], 7)))

@@ -1,4 +1,4 @@
-"""Finding devices: globs, directories, other names for one device, bounded rescans."""
+"""Tests of finding member devices: patterns, aliases, clones, the path cache and rescans."""
 
 import asyncio
 import os
@@ -71,7 +71,7 @@ def test_what_stands_on_a_device_is_told(tmp_path: Path) -> None:
 def test_a_new_device_is_remembered_however_many_there_were(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Each array that is created, and each disk that is added, makes new ones."""
+    """New arrays and added disks bring new device UUIDs, so old entries must be evicted."""
     monkeypatch.setattr(registry_module, "REMEMBERED_MAX", 8)
     used = DeviceId("used")
     found = registry(in_use={used: (0, 1)})
@@ -85,7 +85,7 @@ def test_a_new_device_is_remembered_however_many_there_were(
 
 
 def a_host(root: Path) -> tuple[Path, Path, Path]:
-    """Its /proc, /dev and /sys: a disk with two paths and a partition, and an array."""
+    """Create a fake /proc, /dev and /sys with a two-path disk, a partition and an md array."""
     proc, dev, sys = (root / name for name in ("proc", "dev", "sys"))
     disks = {"8:0": "sda", "8:1": "sda1", "8:16": "sdb", "253:0": "dm-0", "9:127": "md127"}
     for number, name in disks.items():
@@ -117,7 +117,8 @@ def test_a_disk_has_a_name_that_every_host_knows(tmp_path: Path) -> None:
     disk, by_id = Path(image(tmp_path, "sda")), tmp_path / "disk/by-id"
     assert name_everywhere(str(disk), tmp_path) == str(disk)
     by_id.mkdir(parents=True)
-    (by_id / "scsi-0QEMU_QEMU_HARDDISK_drive-scsi0").symlink_to("../../sda")  # of its slot
+    # This name identifies the drive's slot, not the disk.
+    (by_id / "scsi-0QEMU_QEMU_HARDDISK_drive-scsi0").symlink_to("../../sda")
     assert name_everywhere(str(disk), tmp_path) == str(disk)
     (by_id / "wwn-0x5000c500a").symlink_to("../../sda")
     (by_id / "wwn-0x5000c500b").symlink_to("../../sdb")
@@ -142,7 +143,7 @@ async def test_where_members_were_is_known_after_a_restart(tmp_path: Path) -> No
 def test_where_members_were_survives_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A name that is durable before what it stands for is that of an empty file."""
+    """If the rename were durable before the contents, a power cut could leave an empty file."""
     durable: list[str] = []
     monkeypatch.setattr(
         os, "fsync", lambda fd: durable.append(Path(f"/proc/self/fd/{fd}").read_text())
@@ -192,7 +193,7 @@ async def test_two_devices_of_one_uuid_are_both_refused(tmp_path: Path) -> None:
 
 
 async def test_a_copy_made_of_a_known_member_does_not_displace_it(tmp_path: Path) -> None:
-    """A backup or snapshot of a disk in use: its array goes on with the disk."""
+    """A backup or snapshot of a member may appear, but the array must keep the original disk."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
     await Host(tmp_path).create(kit.creation(a, b))
     places = registry(str(tmp_path))
@@ -203,7 +204,7 @@ async def test_a_copy_made_of_a_known_member_does_not_displace_it(tmp_path: Path
     os.rename(a, tmp_path / "moved")
     await places.scan()
     assert places.path_of(kit.device(0)) == str(tmp_path / "moved")
-    with open(tmp_path / "moved", "rb") as in_use:  # else another file may take its number
+    with open(tmp_path / "moved", "rb") as in_use:  # The open file prevents reuse of its inode.
         os.remove(in_use.name)
         (tmp_path / "copy of it").write_bytes(in_use.read())
         await places.scan()
@@ -211,8 +212,8 @@ async def test_a_copy_made_of_a_known_member_does_not_displace_it(tmp_path: Path
 
 
 async def test_a_copy_is_not_taken_for_a_member_in_use(tmp_path: Path) -> None:
-    """A daemon that starts again beside its arrays, and finds a snapshot there; later the disk
-    cannot be read, and the snapshot can."""
+    """A daemon restarts while its arrays run, and finds a snapshot of a member. It must ignore the
+    snapshot even after the member's own metadata has become unreadable."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
     await Host(tmp_path).create(kit.creation(a, b))
     (tmp_path / "0-clone").write_bytes(Path(a).read_bytes())
@@ -229,7 +230,7 @@ async def test_a_copy_is_not_taken_for_a_member_in_use(tmp_path: Path) -> None:
 
 
 async def test_a_clone_that_turns_up_later_is_not_taken_for_the_member(tmp_path: Path) -> None:
-    """A snapshot that is shown to the host costs no member: it is written to as before."""
+    """When a snapshot appears on the host, commits must still go to the original member."""
     a, b, host = image(tmp_path, "a"), image(tmp_path, "b"), Host(tmp_path)
     state = await host.create(kit.creation(a, b, clean=True))
     clone = tmp_path / "0-clone"
@@ -241,7 +242,7 @@ async def test_a_clone_that_turns_up_later_is_not_taken_for_the_member(tmp_path:
 
 
 async def test_nor_after_a_write_to_the_member_has_failed(tmp_path: Path) -> None:
-    """What is written to the copy would make it pass for the member, and this for an old copy."""
+    """A commit written to the clone would make it look current, and the real member outdated."""
     a, b = image(tmp_path, "a"), image(tmp_path, "b")
     host = Host(tmp_path, in_use={kit.device(0): identity_of(a)})
     state = await host.create(kit.creation(a, b, clean=True))

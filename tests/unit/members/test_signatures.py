@@ -1,4 +1,4 @@
-"""A disk that other software uses is never taken for an empty one."""
+"""Tests that a disk with another program's data is never mistaken for an empty disk."""
 
 import struct
 
