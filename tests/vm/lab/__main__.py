@@ -1,4 +1,4 @@
-"""The lab from a terminal: `up` boots it and stays; the others command it from another one."""
+"""Command line of the VM lab. `up` boots a lab; the other verbs control it from a new terminal."""
 
 import argparse
 import signal
@@ -20,7 +20,7 @@ def up(args: argparse.Namespace) -> int:
     disks = [Disk(f"d{number}", args.size_mib) for number in range(1, args.disks + 1)]
     for ending in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(ending, lambda *_: sys.exit(0))
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's & leaves it ignored
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # Background jobs ignore SIGINT.
     with Lab(nodes=args.nodes, disks=disks, kernel=args.kernel, udev=args.udev) as lab:
         control = ControlServer(lab)
         boots = ", ".join(f"{guest.name} {guest.boot_s:.1f} s" for guest in lab.guests)
@@ -48,21 +48,21 @@ def run(args: argparse.Namespace) -> int:
 
 
 def terminal(args: argparse.Namespace) -> int:
-    """Use a guest's shell, or its console."""
+    """Attach this terminal to a guest's shell or console."""
     path = find_lab(args.lab) / args.node / f"{args.verb}.sock"
     attach(path, resize=args.verb == "shell")
     return 0
 
 
 def act(args: argparse.Namespace) -> int:
-    """Do something to a guest or to the network."""
+    """Send a verb of `ACTIONS` to the running lab and print its output."""
     answer = order(find_lab(args.lab), {"do": args.verb, "args": args.args})
     print(answer["out"], end="\n" if answer["out"] else "")
     return 0
 
 
 def kernels(args: argparse.Namespace) -> int:
-    """Fetch the kernels into the cache, the newest ones if asked for."""
+    """Download missing kernels into the cache; --newest also checks for newer ones."""
     for series in SERIES:
         print(obtain(series, newest=args.newest).root)
     return 0

@@ -1,8 +1,7 @@
-"""Whether guests can run on the processor itself (KVM), found out by booting one.
+"""Choice between KVM, QEMU's emulation (TCG) and User-Mode Linux.
 
-/dev/kvm may exist, make virtual machines and even run them, and yet not get a stock kernel
-through its boot, as nested virtualisation does now and then. Only a boot tells; what it told is
-kept in the cache until the host boots again.
+With nested virtualisation, /dev/kvm may create and run virtual machines and still fail to boot a
+stock kernel. So KVM is tested by booting a guest. The result is cached until the host reboots.
 """
 
 import os
@@ -20,7 +19,7 @@ from tests.vm.lab.qemu import PROGRAM
 CHOICE = "MDCLUSTER_VM_ACCEL"
 KVM = Path("/dev/kvm")
 PROBE_LIMIT_S = 8.0
-"""KVM that works needs a second; slower than this, it is no faster than emulation."""
+"""Working KVM boots in a second. KVM that exceeds this limit is no faster than emulation."""
 SIGN = "LAB: it works"
 PROBE_INIT = f"""#!/bin/sh
 /bin/busybox echo "{SIGN}"
@@ -33,7 +32,7 @@ def uses_uml() -> bool:
 
 
 def accelerator(kernel: Kernel) -> str:
-    """As the environment says, or kvm if a guest boots with it, or else tcg."""
+    """Return $MDCLUSTER_VM_ACCEL if set, else "kvm" if a guest boots with KVM, else "tcg"."""
     chosen = os.environ.get(CHOICE, "")
     if chosen:
         if chosen not in ("kvm", "tcg", "uml"):

@@ -1,7 +1,4 @@
-"""What a guest's `init.sh` is told: the file boot.env in the guest's own folder.
-
-Addresses are a matter of the number alone, so whoever knows a guest's name knows its address.
-"""
+"""The settings that `init.sh` reads from `boot.env` in the guest's folder."""
 
 import compileall
 import shlex
@@ -19,16 +16,16 @@ PACKAGES = ("mdcluster", "daemon", "tools", "tests")
 
 
 def compile_checkout() -> None:
-    """Have the byte code beside the sources, as an installation has it.
+    """Compile the sources to byte code, as an installation does.
 
-    An emulated processor takes half a minute to compile them, at each start of a program.
+    Otherwise an emulated CPU would spend half a minute compiling at every start of a program.
     """
     for package in PACKAGES:
         compileall.compile_dir(CHECKOUT / package, quiet=2)
 
 
 def address_of(number: int) -> str:
-    """The IPv4 address of node1, node2, ..."""
+    """Return the fixed IPv4 address of the guest with this number (1 for node1)."""
     return f"10.77.0.{number}"
 
 
@@ -44,7 +41,7 @@ def boot_env(
     disk_names: Mapping[str, str],
     userland: str,
 ) -> str:
-    """Shell assignments; the values may contain anything. userland: see `Lab`."""
+    """Return quoted shell assignments. `userland` is "bare", "udev", "systemd" or "installed"."""
     python = Path(sys.executable)
     hosts = ["127.0.0.1 localhost"]
     hosts += [f"{address_of(one)} node{one}" for one in range(1, nodes + 1)]

@@ -1,4 +1,4 @@
-"""The host's end of a guest's agent: requests from any thread, each with an answer or an error."""
+"""The host's connection to the agent in a guest. Any thread may send requests."""
 
 import itertools
 import socket
@@ -12,7 +12,7 @@ from tests.vm.standalone.frames import FrameError, Message, Reader, pack
 
 
 class Channel:
-    """One connection to one boot of a guest; closed for good when the guest ends."""
+    """The connection for one boot of a guest. It is never reopened."""
 
     def __init__(self, guest: str, connection: socket.socket) -> None:
         self._guest = guest
@@ -27,16 +27,16 @@ class Channel:
         self._thread.start()
 
     def wait_hello(self, timeout_s: float) -> bool:
-        """Whether the agent has said that it listens, or the guest ended before."""
+        """Wait until the agent is ready or the channel closes. Return False after the timeout."""
         return self._hello.wait(timeout_s)
 
     @property
     def closed(self) -> str:
-        """Why nothing can be asked any more; empty while it can."""
+        """The reason why the channel was closed, or "" while it is open."""
         return self._closed
 
     def call(self, message: Message, timeout_s: float) -> Message:
-        """The agent's answer to this message."""
+        """Send a request to the agent and return its answer."""
         number = next(self._ids)
         answer: Future[Message] = Future()
         with self._lock:
@@ -58,7 +58,7 @@ class Channel:
         return found
 
     def _send(self, data: bytes, timeout_s: float) -> None:
-        """All of it; a request that was sent in part leaves nothing for others to be said."""
+        """Send a whole frame. A timeout closes the channel, as the frame may be incomplete."""
         try:
             with self._sending:
                 self._connection.settimeout(timeout_s)
@@ -70,7 +70,7 @@ class Channel:
             raise GuestDeadError(f"{self._guest}: {error}") from error
 
     def close(self, why: str) -> None:
-        """Whoever waits is told why; nothing can be asked afterwards."""
+        """Fail all pending and future requests with `GuestDeadError` and this reason."""
         with self._lock:
             self._closed = self._closed or why
             waiting, self._waiting = self._waiting, {}

@@ -1,6 +1,6 @@
-"""A running lab, commanded from another terminal by a unix socket in the lab's folder.
+"""The Unix socket through which another terminal controls a running lab.
 
-One request and one answer a connection, so a client that goes away leaves nothing behind.
+Each connection carries one request and one answer, so a client that disconnects leaves no state.
 """
 
 import socket
@@ -21,7 +21,7 @@ Action = Callable[[Lab, list[str]], str | None]
 
 
 def _run(lab: Lab, node: str, command: list[str], timeout_s: float) -> Result:
-    """One word is a line for sh, several are a program with its arguments."""
+    """Run a single word as a shell command line, and several words as a program and arguments."""
     return lab[node].run(
         command[0] if len(command) == 1 else command, timeout_s=timeout_s, check=False
     )
@@ -51,11 +51,11 @@ ACTIONS: dict[str, tuple[str, Action]] = {
     "tail": ("NODE", lambda lab, args: lab[args[0]].tail(lines=100)),
     "status": ("", _status),
 }
-"""What can be asked for besides running a command: its arguments, and what does it."""
+"""The usage text and the handler of each verb other than `run`."""
 
 
 class ControlServer:
-    """Serves one lab until it is closed."""
+    """The server of one lab's control socket."""
 
     def __init__(self, lab: Lab) -> None:
         self._lab = lab
@@ -94,7 +94,7 @@ class ControlServer:
 
 
 def find_lab(folder: str | None) -> Path:
-    """The folder of the lab that runs; which one must be said if there are several."""
+    """Return `folder` if it is given, else the folder of the only running lab."""
     if folder:
         return Path(folder)
     found = [
@@ -114,7 +114,7 @@ def _answers(path: Path) -> bool:
 
 
 def order(folder: Path, message: Message) -> Message:
-    """What the lab in this folder answers."""
+    """Send a request to the lab in this folder and return its answer."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(folder / SOCKET))
         connection.sendall(pack(message))

@@ -1,4 +1,4 @@
-"""An archive that the kernel unpacks as its first root file system ("newc" cpio), as bytes.
+"""Builder of "newc" cpio archives, the format of an initramfs.
 
 >>> archive = Archive()
 >>> archive.file("init", b"#!/bin/sh\n", mode=0o755)
@@ -12,7 +12,7 @@ END = "TRAILER!!!"
 
 
 class Archive:
-    """Entries in the order they are added; folders above a file must be added before it."""
+    """A cpio archive in memory. Add a folder before the files in it."""
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []

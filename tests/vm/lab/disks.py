@@ -1,4 +1,4 @@
-"""The images that guests see as disks: sparse raw files, made in the lab's folder."""
+"""Disk images of the guests: sparse raw files in the lab's folder."""
 
 import os
 import subprocess
@@ -14,7 +14,7 @@ PERSIST_MIB = 256
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """A disk that several guests share, under the same name unless a guest is told otherwise."""
+    """A disk that several guests share. The `attach` argument of `Lab` can rename it per guest."""
 
     name: str
     size_mib: int = 64
@@ -26,13 +26,13 @@ class Disk:
 
 
 def make_image(path: Path, size_mib: int) -> None:
-    """All zeros, and no space taken before something is written; an old one is emptied."""
+    """Create a sparse image of zeros, discarding any previous content."""
     with path.open("wb") as file:
         file.truncate(size_mib * MIB)
 
 
 def make_persist_image(path: Path) -> None:
-    """A guest's own disk, for what must survive its power cuts."""
+    """Create a guest's private ext4 disk, for the files that must survive a power cut."""
     make_image(path, PERSIST_MIB)
     done = subprocess.run(
         ["mke2fs", "-q", "-t", "ext4", "-m", "0", path],
@@ -47,7 +47,7 @@ def make_persist_image(path: Path) -> None:
 
 
 def can_bypass_cache(folder: Path) -> bool:
-    """Whether files there can be opened with O_DIRECT; a tmpfs cannot before Linux 6.6."""
+    """Return whether this folder supports O_DIRECT. A tmpfs does not before Linux 6.6."""
     probe = folder / ".direct"
     try:
         os.close(os.open(probe, os.O_CREAT | os.O_RDWR | os.O_DIRECT))

@@ -1,22 +1,22 @@
-"""What can go wrong in the lab; each error names the guest it is about."""
+"""Errors of the VM lab."""
 
 from tests.vm.lab.result import Result
 
 
 class LabError(AssertionError):
-    """The lab could not do what it was asked to do."""
+    """Base class of the lab's errors."""
 
 
 class GuestDeadError(LabError):
-    """The guest's QEMU has ended, so nobody will answer."""
+    """The guest's QEMU has exited, so the request will never be answered."""
 
 
 class LateError(LabError):
-    """No answer in time: the guest is frozen, its kernel hangs, or it is only slow."""
+    """A timeout: the guest is frozen, its kernel hangs, or it is merely slow."""
 
 
 class CommandError(LabError):
-    """A command in a guest ended with another code than 0, or not in time."""
+    """A command in a guest exited with a non-zero code or timed out."""
 
     def __init__(self, guest: str, result: Result) -> None:
         super().__init__(f"{guest}: {result.describe()}")

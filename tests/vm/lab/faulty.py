@@ -1,10 +1,10 @@
-"""A shared disk as one guest has it, which can be made to fail there while others use it.
+"""Fault injection for a shared disk in one guest, while the other guests keep using the disk.
 
 >>> node1.disks["d1"].fail_writes()
 >>> node1.disks["d1"].heal()
 
-Every shared disk is a device-mapper device in the guest, from its boot on. Its table can be
-replaced while I/O is in flight; what is delayed then is done at once.
+Each guest accesses a shared disk through a device-mapper device. Its table can be replaced while
+I/O is in flight. The replacement issues all delayed requests immediately.
 """
 
 import threading
@@ -23,7 +23,7 @@ SWAP_LIMIT_S = 60.0
 
 
 class FaultyDisk:
-    """One disk in one guest; healthy again after every boot of the guest."""
+    """One guest's view of a shared disk. A reboot of the guest clears all faults."""
 
     def __init__(self, guest: "Guest", disk: Disk, name: str) -> None:
         self._guest = guest
@@ -35,7 +35,7 @@ class FaultyDisk:
 
     @property
     def path(self) -> str:
-        """Under which everything in the guest should use it."""
+        """The device path that all programs in the guest should use."""
         return f"/dev/mapper/{self.name}"
 
     @property
@@ -43,44 +43,42 @@ class FaultyDisk:
         return self._faults
 
     def booted(self) -> None:
-        """The guest is switched on, with disks that work."""
+        """Forget the injected faults, because the guest is booting with fresh devices."""
         self._faults = Faults()
 
-    # --- ways to fail ------------------------------------------------------------------------
+    # --- fault injection ---------------------------------------------------------------------
 
     def fail(self) -> None:
-        """All I/O fails."""
+        """Make all I/O fail."""
         self._add_bad(Stretch(0, self.sectors))
 
     def fail_reads(self) -> None:
-        """Reads fail, writes work."""
         self._add_bad(Stretch(0, self.sectors, writes=False))
 
     def fail_writes(self, start: int = 0) -> None:
-        """Writes from this sector on fail, reads work. An empty flush succeeds."""
+        """Make writes fail from sector `start` on. Reads and empty flushes still succeed."""
         self._add_bad(Stretch(start, self.sectors, reads=False))
 
     def fail_range(self, start: int, end: int, *, reads: bool = True, writes: bool = True) -> None:
-        """I/O on sectors [start, end) fails; in addition to what failed before."""
+        """Make I/O on sectors [start, end) fail. Earlier faults stay in force."""
         self._add_bad(Stretch(start, end, reads, writes))
 
     def delay(self, *, reads_ms: int = 0, writes_ms: int = 0) -> None:
-        """I/O takes longer by this; in addition to what fails."""
+        """Add this latency to each read and write. Earlier faults stay in force."""
         with self._lock:
             self._apply(replace(self._faults, read_delay_ms=reads_ms, write_delay_ms=writes_ms))
 
     def stall_writes(self, start: int) -> None:
-        """Those from this sector on wait until `heal`, and land then."""
+        """Delay writes from sector `start` on until `heal`, when they reach the disk."""
         with self._lock:
             self._apply(replace(self._faults, stalls_from=start))
 
     def stalled_writes(self) -> int:
-        """How many wait (drivers/md/dm-delay.c, delay_status: reads, writes, flushes)."""
+        """Return the number of stalled writes (drivers/md/dm-delay.c, `delay_status`)."""
         return int(self._guest.run(f"dmsetup status {self.name}").out.split()[-2])
 
     def hang_writes(self, start: int = 0) -> None:
-        """Those from this sector on do not return, and count as in flight, until `give_up`: then
-        they fail."""
+        """Keep writes from sector `start` on in flight until `give_up` fails them."""
         self._sh(
             f"dmsetup info {self._broken} >/dev/null 2>&1 "
             f"|| echo 0 {self.sectors} error | dmsetup create {self._broken}; "
@@ -89,21 +87,21 @@ class FaultyDisk:
         self.fail_writes(start)
 
     def give_up(self) -> None:
-        """As a kernel does with a disk that has not answered for too long."""
+        """Fail the writes that `hang_writes` keeps in flight, as a kernel's disk timeout would."""
         self._sh(f"dmsetup resume {self._broken}")
 
     def lose_writes(self) -> None:
-        """Writes are acknowledged and dropped; instead of every other fault."""
+        """Acknowledge writes and drop them. This replaces all other faults."""
         with self._lock:
             self._apply(Faults(loses_writes=True))
 
     def vanish(self) -> None:
-        """All I/O fails, and its name is gone; a user of it keeps a device that only fails."""
+        """Remove the device node. Programs that have the device open get only I/O errors."""
         self.fail()
         self._sh(f"rm {self.path}; dmsetup remove --deferred {self.name}")
 
     def heal(self) -> None:
-        """It works, under its name."""
+        """Clear all faults, and restore the device node after `vanish`."""
         with self._lock:
             self._sh(
                 f"dmsetup resume {self._broken} 2>/dev/null || true; "
@@ -119,7 +117,7 @@ class FaultyDisk:
             self._apply(replace(self._faults, bad=(*self._faults.bad, stretch)))
 
     def _apply(self, faults: Faults) -> None:
-        """Load the table and change over to it."""
+        """Load the device-mapper table for these faults and activate it."""
         device, broken = f"/dev/disk/lab/{self.disk.name}", f"/dev/mapper/{self._broken}"
         lines = table(device, broken, self.sectors, faults)
         self._sh(
@@ -138,19 +136,19 @@ class FaultyDisk:
     def _sh(self, script: str, lines: str = "") -> None:
         self._guest.run(["sh", "-ec", script], stdin=lines.encode(), timeout_s=SWAP_LIMIT_S)
 
-    # --- content -----------------------------------------------------------------------------
+    # --- reading and writing the disk --------------------------------------------------------
 
     def read(self, offset: int, size: int) -> bytes:
-        """Past the guest's page cache; both multiples of 4096, at most 1 MiB."""
+        """Read with O_DIRECT. Offset and size are multiples of 4096; the limit is 1 MiB."""
         return self._guest.read_direct(self.path, offset, size)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Past the guest's page cache, and flushed; both multiples of 4096, at most 1 MiB."""
+        """Write with O_DIRECT and flush. Offset and size are as for `read`."""
         self._guest.write_direct(self.path, offset, data)
 
 
 class FaultyDisks(dict[str, FaultyDisk]):
-    """By the name of the shared disk, not by the name it has in this guest."""
+    """A guest's disks, keyed by their names in the lab. The guest may use other names."""
 
     def __missing__(self, name: str) -> FaultyDisk:
         raise LabError(f"no disk {name} here; there are {', '.join(self) or 'none'}")

@@ -1,8 +1,8 @@
-"""The host's side of the fence device: cuts guests' power when a guest asks for it.
+"""The host's side of the fence device, which cuts a guest's power at another guest's request.
 
-Each guest reaches it by a virtio-serial port of its own, as a power switch is reached by a network
-that the cluster does not use. An answer is given only when what was asked for is so: after "off"
-the QEMU of the guest is reaped. For tests, the device can be out of order.
+Each guest reaches the device through its own virtio-serial port, as a real power switch has its
+own network. The device answers only once the action is complete: after "off", the guest's QEMU has
+been reaped. Tests can make the device misbehave (`Mood`).
 """
 
 import enum
@@ -24,16 +24,16 @@ class Mood(enum.Enum):
 
     WORKS = enum.auto()
     FAILS = enum.auto()
-    """It answers that it could not, and does nothing."""
+    """The device reports an error and does nothing."""
     SILENT = enum.auto()
-    """It does nothing and does not answer."""
+    """The device does nothing and does not answer."""
     LIES = enum.auto()
-    """It says that it has done it, and does nothing."""
+    """The device reports success but does nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What the device was asked for, and by whom."""
+    """A request to the fence device. `by` is the guest that sent it."""
 
     by: str
     action: str
@@ -41,22 +41,22 @@ class Asked:
 
 
 class FenceDevice:
-    """Serves all guests of a lab."""
+    """The power switch for all guests of a lab."""
 
     def __init__(self, guests: Mapping[str, Guest]) -> None:
         self._guests = guests
         self.mood = Mood.WORKS
         self.asked: list[Asked] = []
-        """Everything it was asked for so far, in order."""
+        """All requests received so far, oldest first."""
         self._one_at_a_time = threading.Lock()
 
     def mend(self) -> None:
-        """It works, and was not asked for anything yet."""
+        """Make the device work again and clear its record of requests."""
         self.mood = Mood.WORKS
         self.asked.clear()
 
     def serve(self, guest: str, connection: socket.socket) -> None:
-        """Answer what comes from this boot of the guest, until it ends; in a thread of its own."""
+        """Start a thread that answers this guest's requests until the connection closes."""
         work: Callable[[], None] = lambda: self._serve(guest, connection)  # noqa: E731
         threading.Thread(target=work, name=f"{guest}-fence", daemon=True).start()
 
@@ -70,7 +70,7 @@ class FenceDevice:
                         connection.sendall(pack({"id": message.get("id"), **answer}))
 
     def answer(self, by: str, message: Message) -> Message | None:
-        """What the device says once it has done it; None: nothing."""
+        """Carry out a request and return the reply, or None if the device stays silent."""
         asked = Asked(by, str(message.get("action")), str(message.get("target")))
         self.asked.append(asked)
         if asked.action not in ACTIONS or asked.target not in self._guests:

@@ -1,4 +1,4 @@
-"""The folder of one lab, and the removal of those whose owner was killed before it could do so."""
+"""The temporary folder of a lab, and the removal of folders that killed labs left behind."""
 
 import fcntl
 import os
@@ -11,19 +11,19 @@ OWNER = ".owner"
 
 
 class LabFolder:
-    """Held by a lock as long as its owner lives; the kernel drops the lock of a killed one."""
+    """A lab's folder. Its lock file shows other labs that the owning process is still alive."""
 
     def __init__(self) -> None:
         _sweep()
         self.path = Path(tempfile.mkdtemp(prefix=PREFIX))
-        # Locked before it has its name: others never see it without its lock.
+        # Lock the file before renaming it, so that `_sweep` never finds it unlocked.
         nameless = self.path / f"{OWNER}.new"
         self._lock = os.open(nameless, os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         nameless.rename(self.path / OWNER)
 
     def remove(self) -> None:
-        """May be called again."""
+        """Delete the folder. A second call does nothing."""
         if self._lock >= 0:
             shutil.rmtree(self.path, ignore_errors=True)
             os.close(self._lock)
@@ -35,11 +35,11 @@ def _sweep() -> None:
         try:
             lock = os.open(owner, os.O_RDWR | os.O_CLOEXEC)
         except OSError:
-            continue  # gone already, or another user's
+            continue  # The folder is already gone, or belongs to another user.
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             shutil.rmtree(owner.parent, ignore_errors=True)
         except BlockingIOError:
-            pass  # its owner lives
+            pass  # The owning process is still alive.
         finally:
             os.close(lock)

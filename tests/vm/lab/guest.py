@@ -1,4 +1,4 @@
-"""One guest: its life, and what can be done in it while it lives."""
+"""One virtual machine of the lab: power control, commands and file access."""
 
 import shlex
 import signal
@@ -20,19 +20,19 @@ from tests.vm.lab.tunnel import Tunnel
 from tests.vm.standalone.frames import CHUNK_MAX_BYTES, Message, bytes_of, text_of
 
 BOOT_LIMIT_S = 180.0
-"""Some twenty times what an emulated processor needs on a quiet machine."""
+"""About twenty times the boot time of an emulated guest on an idle host."""
 RUN_LIMIT_S = 30.0
 MEND_LIMIT_S = 5.0
 ANSWER_LIMIT_S = 20.0
-"""Longest that the agent may be late beyond what it was allowed to take."""
+"""How long the agent's answer may take beyond the timeout of the request itself."""
 CONNECT_LIMIT_S = 10.0
 TAIL_LINES = 30
 Command = str | Sequence[str]
-"""A line for sh, or a program with its arguments."""
+"""A shell command line, or a program with its arguments."""
 
 
 class Guest:
-    """A host of the lab; it may be started again and again. Every method is thread-safe."""
+    """A virtual machine that can be booted repeatedly. Every method is thread-safe."""
 
     def __init__(
         self,
@@ -45,9 +45,9 @@ class Guest:
         self.address = address
         self.machine = machine
         self.boot_s = 0.0
-        """What the last boot took, until the agent was ready."""
+        """The duration of the last boot, until the agent was ready."""
         self.disks = FaultyDisks()
-        """The shared disks as this guest has them, by the name they have in the lab."""
+        """This guest's view of the shared disks, keyed by their names in the lab."""
         self._network = network
         self._on_fence = on_fence
         self._life = threading.RLock()
@@ -56,28 +56,28 @@ class Guest:
         self._started_s = 0.0
         self._tunnels: dict[str, Tunnel] = {}
 
-    # --- life --------------------------------------------------------------------------------
+    # --- power control -----------------------------------------------------------------------
 
     @property
     def alive(self) -> bool:
-        """Whether its QEMU runs, be it frozen."""
+        """True while the guest's QEMU process exists, even if it is frozen."""
         process = self._process
         return process is not None and process.alive
 
     @property
     def pid(self) -> int:
-        """Of its QEMU."""
+        """The process ID of the guest's QEMU."""
         if self._process is None:
             raise LabError(f"{self.name} was never started")
         return self._process.pid
 
     def start(self) -> None:
-        """Switch it on; `wait_ready` waits until it has booted."""
+        """Power the guest on. `wait_ready` waits until it has booted."""
         with self._life:
             if self.alive:
                 raise LabError(f"{self.name} runs already")
             if self._process is not None:
-                self._process.kill()  # a User-Mode Linux that has ended may leave processes
+                self._process.kill()  # User-Mode Linux may leave processes behind when it exits.
             self._started_s = time.monotonic()
             self.boot_s = 0.0
             for disk in self.disks.values():
@@ -110,7 +110,7 @@ class Guest:
         raise LabError(f"{self.name}: QEMU does not start: {complaint}")
 
     def wait_ready(self, timeout_s: float = BOOT_LIMIT_S) -> None:
-        """Until the agent in it answers."""
+        """Wait until the agent in the guest is ready."""
         channel = self._open_channel()
         ready = channel.wait_hello(timeout_s)
         if not ready or channel.closed:
@@ -119,12 +119,12 @@ class Guest:
         self.boot_s = self.boot_s or time.monotonic() - self._started_s
 
     def boot(self, timeout_s: float = BOOT_LIMIT_S) -> None:
-        """Switch it on and wait until it has booted."""
+        """Power the guest on and wait until it has booted."""
         self.start()
         self.wait_ready(timeout_s)
 
     def power_cut(self) -> None:
-        """Gone at once, with all it had in memory; its QEMU is reaped when this returns."""
+        """Kill the guest without a shutdown. Its QEMU has been reaped when this returns."""
         with self._life:
             if self._process is not None:
                 self._process.kill()
@@ -132,12 +132,12 @@ class Guest:
                 self._channel.close("its power was cut")
 
     def restart(self, timeout_s: float = BOOT_LIMIT_S) -> None:
-        """Cut its power, switch it on again, wait until it has booted."""
+        """Cut the guest's power and boot it again."""
         self.power_cut()
         self.boot(timeout_s)
 
     def freeze(self) -> None:
-        """It stands still, and does not know of it afterwards."""
+        """Pause the guest with SIGSTOP. The guest is not told about the pause."""
         with self._life:
             self._living().stop()
 
@@ -146,7 +146,7 @@ class Guest:
             self._living().go_on()
 
     def wait_dead(self, timeout_s: float) -> None:
-        """Until its QEMU has ended by itself: a watchdog, a panic, a reboot, or its power cut."""
+        """Wait until QEMU exits, which a watchdog, panic, reboot or power cut causes."""
         process = self._process
         if process is not None and not process.wait(timeout_s):
             raise LateError(f"{self.name} still runs after {timeout_s:.0f} s\n{self.tail()}")
@@ -157,7 +157,7 @@ class Guest:
         return self._process
 
     def mend(self) -> None:
-        """It answers, and every disk that was made to fail here works again."""
+        """Thaw or reboot the guest as needed to make it respond, and heal its disks."""
         if self.alive:
             self.thaw()
             try:
@@ -172,11 +172,11 @@ class Guest:
                 disk.heal()
 
     def refresh(self) -> None:
-        """See files of the host that were changed since this guest first read them."""
+        """Drop the guest's caches, so that it sees files that have changed on the host."""
         self.run("echo 3 > /proc/sys/vm/drop_caches")
 
     def tail(self, lines: int = TAIL_LINES) -> str:
-        """The end of its console, and what QEMU said."""
+        """Return the last lines of the guest's console, and QEMU's own messages."""
         console = self.machine.console
         text = console.read_text(errors="replace") if console.exists() else ""
         shown = [f"  {self.name}| {line}" for line in text.splitlines()[-lines:]]
@@ -184,7 +184,7 @@ class Guest:
             shown.append(f"  {self.name}| QEMU: {complaint}")
         return "\n".join(shown)
 
-    # --- commands ----------------------------------------------------------------------------
+    # --- commands and files ------------------------------------------------------------------
 
     def run(
         self,
@@ -196,9 +196,10 @@ class Guest:
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
     ) -> Result:
-        """Run it to its end in the checkout's folder, with the virtual environment's Python.
+        """Run a command in the checkout's folder, with the virtual environment in its PATH.
 
-        `CommandError` unless it ends with 0 in time, if checked; of each output the last MiB.
+        With `check`, a non-zero exit code or a timeout raises `CommandError`. The result has the
+        last MiB of stdout and of stderr.
         """
         message: Message = {"do": "run", "argv": _argv(command), "timeout_s": timeout_s}
         message |= {"stdin": text_of(stdin), "env": dict(env or {}), "cwd": cwd}
@@ -218,18 +219,18 @@ class Guest:
     def spawn(
         self, name: str, command: Command, *, log: str = "", env: Mapping[str, str] | None = None
     ) -> "GuestProcess":
-        """Start it and leave it running; what it prints is appended to the log in the guest."""
+        """Start a background process. Its output is appended to the file `log` in the guest."""
         log = log or f"/run/lab/{name}.log"
         message: Message = {"do": "spawn", "name": name, "argv": _argv(command), "log": log}
         pid = self.ask({**message, "env": dict(env or {})})["pid"]
         return GuestProcess(self, name, int(pid), log)
 
     def clock_ns(self) -> int:
-        """Its CLOCK_MONOTONIC."""
+        """Return the guest's CLOCK_MONOTONIC."""
         return int(self.ask({"do": "clock"})["monotonic_ns"])
 
     def read_bytes(self, path: str, *, size_max: int = 64 << 20) -> bytes:
-        """The content of a file in the guest, up to this size."""
+        """Return the first `size_max` bytes of a file in the guest."""
         data = bytearray()
         while len(data) < size_max:
             size = min(CHUNK_MAX_BYTES, size_max - len(data))
@@ -243,12 +244,12 @@ class Guest:
         return self.read_bytes(path).decode(errors="replace")
 
     def read_direct(self, path: str, offset: int, size: int) -> bytes:
-        """Past the guest's page cache; both multiples of 4096, at most 1 MiB."""
+        """Read with O_DIRECT. Offset and size are multiples of 4096; the limit is 1 MiB."""
         message: Message = {"do": "read", "direct": True, "path": path}
         return bytes_of(self.ask({**message, "offset": offset, "size": size})["data"])
 
     def write_direct(self, path: str, offset: int, data: bytes) -> None:
-        """Past the guest's page cache, and flushed; both multiples of 4096, at most 1 MiB."""
+        """Write with O_DIRECT and flush. Offset and size are as for `read_direct`."""
         message: Message = {"do": "write", "direct": True, "path": path}
         self.ask({**message, "offset": offset, "data": text_of(data)})
 
@@ -258,7 +259,7 @@ class Guest:
         )
 
     def write_bytes(self, path: str, data: bytes) -> None:
-        """Make the file, or replace its content."""
+        """Create or overwrite a file in the guest."""
         for offset in range(0, max(len(data), 1), CHUNK_MAX_BYTES):
             piece = text_of(data[offset : offset + CHUNK_MAX_BYTES])
             self.ask({"do": "write", "path": path, "data": piece, "append": offset > 0})
@@ -267,7 +268,7 @@ class Guest:
         self.write_bytes(path, text.encode())
 
     def tunnel(self, path: str) -> Path:
-        """A unix socket on the host that leads to this one in the guest, over all its boots."""
+        """Return a host socket that forwards to the guest's Unix socket `path`, across reboots."""
         with self._life:
             if path not in self._tunnels:
                 near = self.machine.socket(f"tunnel{len(self._tunnels)}")
@@ -275,14 +276,14 @@ class Guest:
             return self._tunnels[path].path
 
     def close(self) -> None:
-        """Its power is cut, and nothing leads into it."""
+        """Cut the guest's power and close its tunnels."""
         self.power_cut()
         for tunnel in self._tunnels.values():
             tunnel.close()
         self._tunnels.clear()
 
     def ask(self, message: Message, takes_s: float = 0.0) -> Message:
-        """What the agent answers, within what it may take and some time more."""
+        """Send a request to the agent, and wait `takes_s` plus a margin for the answer."""
         return self._open_channel().call(message, takes_s + ANSWER_LIMIT_S)
 
     def _open_channel(self) -> Channel:
@@ -292,7 +293,7 @@ class Guest:
 
 
 class GuestProcess:
-    """A process that was left running in a guest."""
+    """A background process in a guest."""
 
     def __init__(self, guest: Guest, name: str, pid: int, log: str) -> None:
         self.guest = guest
@@ -301,16 +302,16 @@ class GuestProcess:
         self.log = log
 
     def signal(self, number: signal.Signals, *, group: bool = True) -> None:
-        """To its process group, or to it alone; no error if it has ended."""
+        """Signal the process, and by default its group. Do nothing if it has exited."""
         self.guest.ask({"do": "signal", "name": self.name, "signal": int(number), "group": group})
 
     def kill(self, timeout_s: float = RUN_LIMIT_S) -> None:
-        """SIGKILL, and its end."""
+        """Send SIGKILL and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         self.wait(timeout_s)
 
     def wait(self, timeout_s: float = RUN_LIMIT_S) -> int:
-        """Its exit code; negative: ended by this signal."""
+        """Wait for the exit code. A negative code -N means that signal N killed the process."""
         rc = self.poll(timeout_s)
         if rc is None:
             raise LateError(
@@ -319,13 +320,13 @@ class GuestProcess:
         return rc
 
     def poll(self, timeout_s: float = 0.0) -> int | None:
-        """Its exit code, or None while it runs."""
+        """Return the exit code, or None if the process is still running after the timeout."""
         message = {"do": "wait", "name": self.name, "timeout_s": timeout_s}
         rc = self.guest.ask(message, timeout_s)["rc"]
         return None if rc is None else int(rc)
 
     def output(self) -> str:
-        """All it has printed so far."""
+        """Return everything that the process has printed so far."""
         return self.guest.read_text(self.log)
 
     def tail(self, lines: int = TAIL_LINES) -> str:

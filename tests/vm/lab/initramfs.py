@@ -1,7 +1,6 @@
-"""The first root file system of a guest: busybox, the modules to reach the host's, `init.sh`.
+"""A guest's initramfs: busybox, `init.sh` and the modules needed to mount the host's files.
 
-It is kept in the cache under a name made from all it contains, so a change of any part of it
-builds a new one and an unchanged one is built once.
+The cached file is named after the hash of its content, so any change produces a new file.
 """
 
 import hashlib
@@ -17,14 +16,14 @@ from tests.vm.lab.errors import LabError
 from tests.vm.lab.kernels import TOOLS_PATH, Kernel, UmlKernel, locked_cache
 
 MODULES = ("overlay", "ext4", "dm_mod")
-"""What a guest needs before it can load modules from its root file system."""
+"""The modules that a guest needs before its root file system is mounted."""
 QEMU_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "9pnet_virtio", "9p")
 UNUSED_AFTER_S = 7 * 86400
 INIT = Path(__file__).with_name("init.sh")
 
 
 def initramfs(kernel: Kernel) -> Path:
-    """The archive for this kernel, built if it is not in the cache."""
+    """Return the path of this kernel's initramfs, and add it to the cache if necessary."""
     content = _build(kernel)
     name = f"initramfs-{hashlib.sha256(content).hexdigest()[:16]}.cpio"
     path = kernel.root / name
@@ -41,7 +40,7 @@ def initramfs(kernel: Kernel) -> Path:
 
 
 def _remove_unused(kernel: Kernel) -> None:
-    """Those of earlier versions of the lab which no lab has used for days."""
+    """Delete the cached archives that no lab has used for `UNUSED_AFTER_S`."""
     for path in kernel.root.glob("*initramfs-*"):
         if time.time() - path.stat().st_mtime > UNUSED_AFTER_S:
             path.unlink(missing_ok=True)
@@ -63,7 +62,7 @@ def _build(kernel: Kernel) -> bytes:
 
 
 def busybox() -> bytes:
-    """The program which is all of user space at first; it must need no library."""
+    """Return the busybox binary. It must be static, because the initramfs has no libraries."""
     found = shutil.which("busybox", path=TOOLS_PATH)
     if found is None:
         raise LabError("busybox is missing: install Debian's busybox-static")
@@ -73,7 +72,7 @@ def busybox() -> bytes:
 
 
 def _with_dependencies(kernel: Kernel) -> list[Path]:
-    """The files of `MODULES` and of all they need, in the order in which they can be loaded."""
+    """Return the files of the required modules and their dependencies, in load order."""
     names = MODULES if isinstance(kernel, UmlKernel) else (*QEMU_MODULES, *MODULES)
     done = subprocess.run(
         ["modprobe", "-d", kernel.root, "-S", kernel.version, "-a", "--show-depends", *names],
@@ -95,6 +94,6 @@ def _name(path: Path) -> str:
 
 
 def _plain(path: Path) -> bytes:
-    """A module, unpacked here because that takes an emulated processor much longer."""
+    """Return a module decompressed, because an emulated CPU would take much longer to do that."""
     content = path.read_bytes()
     return lzma.decompress(content) if path.suffix == ".xz" else content

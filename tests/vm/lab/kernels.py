@@ -19,17 +19,17 @@ from pathlib import Path
 from tests.vm.lab.errors import LabError
 
 SERIES = ("6.1", "6.12")
-"""Debian 12's own kernel, and the newer one in its security archive."""
+"""Debian 12's default kernel, and the newer kernel in its security archive."""
 NEWEST = "7"
-"""That of Debian 13's backports, if it is asked for."""
+"""The kernel series of Debian 13's backports. It is used only on request."""
 PACKAGE = {
     "6.1": re.compile(r"linux-image-6\.1\.\d+-\d+-amd64"),
     "6.12": re.compile(r"linux-image-6\.12\.\d+\+deb12-amd64"),
     NEWEST: re.compile(r"linux-image-7\.\d+\.\d+\+deb13-amd64"),
 }
-"""Signed, for ordinary PCs: neither -cloud nor -rt, -unsigned or -dbg."""
+"""Package names of the signed standard kernels, which excludes -cloud, -rt, -unsigned and -dbg."""
 PARTS = {NEWEST: ("linux-binary", "linux-modules", "linux-base")}
-"""Into which packages a newer linux-image is split."""
+"""The packages that replace the single linux-image package in newer series."""
 BACKPORTS = (
     "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg]"
     " http://deb.debian.org/debian trixie-backports main\n"
@@ -49,7 +49,7 @@ class Kernel:
 
     @property
     def version(self) -> str:
-        """As `uname -r` says it."""
+        """The kernel release, as printed by `uname -r`."""
         return self.root.name.removeprefix("linux-image-")
 
     @property
@@ -65,7 +65,7 @@ class Kernel:
 
 
 class UmlKernel(Kernel):
-    """Debian's build of the same source as a program: the package user-mode-linux."""
+    """User-Mode Linux: Debian's kernel source built as an ordinary program."""
 
     @property
     def version(self) -> str:
@@ -77,7 +77,7 @@ class UmlKernel(Kernel):
 
 
 def obtain_uml(series: str) -> Kernel:
-    """User-Mode Linux of this series: from the cache, or from the archive."""
+    """Return User-Mode Linux of this series, and download it if it is not cached."""
     with locked_cache() as cache:
         kernel = UmlKernel(series, cache / UML_PACKAGE)
         if not kernel.root.exists():
@@ -95,14 +95,14 @@ def obtain_uml(series: str) -> Kernel:
 
 
 def cache_dir() -> Path:
-    """Where kernels and what is built from them stay between runs."""
+    """Return the folder that keeps kernels and initramfs archives between runs."""
     common = "/var/cache" if os.geteuid() == 0 else "~/.cache"
     return Path(os.environ.get("MDCLUSTER_VM_CACHE", f"{common}/mdcluster-vm")).expanduser()
 
 
 @contextmanager
 def locked_cache() -> Iterator[Path]:
-    """The cache, for one builder at a time; what an interrupted one left behind is removed."""
+    """Lock the cache folder and yield it, after removing the leftovers of interrupted builds."""
     cache = cache_dir()
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / ".lock").open("w") as lock:
@@ -113,7 +113,7 @@ def locked_cache() -> Iterator[Path]:
 
 
 def obtain(series: str, *, newest: bool = False) -> Kernel:
-    """The kernel of this series: from the cache, or (always, if newest) from the archive."""
+    """Return a kernel of this series. `newest` checks the archive even if a kernel is cached."""
     if series not in PACKAGE:
         raise LabError(f"no kernel series {series!r}; there are {', '.join(PACKAGE)}")
     if not newest and (found := _cached(series)):
@@ -121,7 +121,7 @@ def obtain(series: str, *, newest: bool = False) -> Kernel:
 
     with locked_cache() as cache:
         if not newest and (found := _cached(series)):
-            return found  # another builder was faster
+            return found  # Another process downloaded it while we waited for the lock.
         archive = _archive(series, cache)
         package = _package_name(series, archive)
         if not (cache / package).exists():
@@ -141,7 +141,7 @@ def _version_key(package: str) -> list[int]:
 
 
 def _archive(series: str, cache: Path) -> tuple[str, ...]:
-    """apt's options for where the series is; the newest is in none that this host knows."""
+    """Return the apt options that select Debian 13's backports for `NEWEST`, and none otherwise."""
     if series != NEWEST:
         return ()
     lists, sources = cache / "apt-lists", cache / "backports.list"
@@ -158,7 +158,7 @@ def _archive(series: str, cache: Path) -> tuple[str, ...]:
 
 
 def _package_name(series: str, archive: tuple[str, ...]) -> str:
-    """The newest package of the series in the archive."""
+    """Return the name of the archive's newest package of this series."""
     for update_first in (False, True):
         if update_first:
             _tool("apt-get", *archive, *AS_ROOT, "update", "-qq")
@@ -171,13 +171,13 @@ def _package_name(series: str, archive: tuple[str, ...]) -> str:
 
 
 def _is_available(package: str, archive: tuple[str, ...]) -> bool:
-    """Whether it can be downloaded: apt also lists names that only dependencies mention."""
+    """Return whether the package exists. apt also lists names that only dependencies mention."""
     policy = _tool("apt-cache", *archive, "policy", package)
     return re.search(r"Candidate: (?!\(none\))\S", policy) is not None
 
 
 def _unpack(package: str, parts: tuple[str, ...], archive: tuple[str, ...], cache: Path) -> None:
-    """Into a folder beside its place, then renamed: nobody ever sees half a kernel."""
+    """Download and unpack a kernel, then rename it into place so that it is never seen partial."""
     building = Path(tempfile.mkdtemp(prefix=".building-", dir=cache))
     version = package.removeprefix("linux-image-")
     names = [f"{part}-{version}" for part in parts]
@@ -185,7 +185,7 @@ def _unpack(package: str, parts: tuple[str, ...], archive: tuple[str, ...], cach
     unpacked = building / package
     for file in building.glob("*.deb"):
         _tool("dpkg", "-x", str(file), str(unpacked))
-    if (unpacked / "usr/lib").is_dir():  # where newer packages have it
+    if (unpacked / "usr/lib").is_dir():  # Newer packages keep the modules under /usr.
         (unpacked / "usr/lib").rename(unpacked / "lib")
     _tool("depmod", "-b", str(unpacked), version)
     unpacked.chmod(0o755)

@@ -1,4 +1,4 @@
-"""N guests, the disks they share and the network between them; all of it gone at the end."""
+"""The VM lab: guests, their shared disks and their network, all removed when it is closed."""
 
 import atexit
 import copy
@@ -28,15 +28,14 @@ T = TypeVar("T")
 
 
 class Lab:
-    """Guests node1, node2, ...; as a context manager it boots them all.
+    """The guests node1, node2, ... Entering the lab as a context manager boots them all.
 
-    Every guest sees all disks, in their order and under their names, unless `attach` has an entry
-    for it: the disks it sees, in its own order; "d1:other" is disk d1 under another name.
-    With udev, systemd's udevd runs with Debian's rules, so what it does to disks is done; with
-    systemd, that is the guest's first process, and starts udevd itself.
-    An installed guest also has systemd. It keeps its root file system over reboots, and starts
-    the services that were enabled in it.
-    kernel: a series, or several that the guests boot in turn: "6.12+7".
+    By default every guest sees all disks, in order and under their own names. `attach` maps a
+    guest to the list of disks that it sees instead; "d1:other" gives disk d1 the name "other".
+    `kernel` is a series, or several that are assigned to the guests in rotation ("6.12+7").
+    `udev` runs systemd's udevd with Debian's rules. `systemd` runs systemd as PID 1, which starts
+    udevd itself. `installed` also runs systemd, and keeps the root file system across reboots, so
+    that enabled services start at boot.
     """
 
     def __init__(
@@ -79,17 +78,16 @@ class Lab:
 
     @property
     def folder(self) -> Path:
-        """Where images, sockets and logs are."""
+        """The folder with the lab's images, sockets and logs."""
         return self._folder.path
 
     @property
     def versions(self) -> str:
-        """Of its kernels."""
+        """The versions of the lab's kernels, separated by commas."""
         return ", ".join(kernel.version for kernel in self.kernels)
 
     @property
     def guests(self) -> list[Guest]:
-        """node1, node2, ..."""
         return list(self._by_name.values())
 
     def __getitem__(self, name: str) -> Guest:
@@ -98,16 +96,16 @@ class Lab:
         return self._by_name[name]
 
     def without(self, name: str) -> Self:
-        """A view that hides a guest which is no cluster node."""
+        """Return a view of the lab that hides one guest, such as a guest outside the cluster."""
         view = copy.copy(self)
         view._by_name = {other: guest for other, guest in self._by_name.items() if other != name}
         return view
 
     def image(self, disk: str) -> Path:
-        """The file behind a shared disk."""
+        """Return the image file of a shared disk."""
         return self.folder / f"{disk}.raw"
 
-    # --- making the guests -------------------------------------------------------------------
+    # --- creating the guests -----------------------------------------------------------------
 
     def _guest(self, number: int, nodes: int) -> Guest:
         name = f"node{number}"
@@ -137,7 +135,7 @@ class Lab:
         return guest
 
     def _names_in(self, guest: str) -> dict[str, str]:
-        """The disks that this guest sees, in its order, with the names they have there."""
+        """Map each disk that this guest sees to its name in the guest, in the guest's order."""
         names: dict[str, str] = {}
         for entry in self._attach.get(guest, self._disks):
             disk, _, other = entry.partition(":")
@@ -153,10 +151,10 @@ class Lab:
             for name in names
         ]
 
-    # --- life --------------------------------------------------------------------------------
+    # --- starting, resetting and closing -----------------------------------------------------
 
     def start(self, timeout_s: float = BOOT_LIMIT_S) -> None:
-        """Boot all guests that do not run, at the same time."""
+        """Boot all powered-off guests in parallel and wait until every guest is ready."""
         for guest in self.guests:
             if not guest.alive:
                 guest.start()
@@ -164,18 +162,18 @@ class Lab:
             guest.wait_ready(timeout_s)
 
     def each(self, work: Callable[[Guest], T]) -> list[T]:
-        """Do it in all guests at the same time; what came of it, or the first error."""
+        """Call `work` for all guests in parallel. Return the results, or raise the first error."""
         with ThreadPoolExecutor(NODES_MAX) as pool:
             return list(pool.map(work, self.guests))
 
     def mend(self) -> None:
-        """No cut is left, every disk works, the fence device works, every guest answers."""
+        """Undo all injected faults of the network, the fence device, the guests and the disks."""
         self.network.heal()
         self.fence.mend()
         self.each(lambda guest: guest.mend())
 
     def reset(self) -> None:
-        """Mended, and as new: all guests booted again, all disks empty."""
+        """Erase all disks, undo all injected faults and reboot every guest."""
         for guest in self.guests:
             guest.power_cut()
         for disk in self._disks.values():
@@ -185,7 +183,7 @@ class Lab:
         self.mend()
 
     def close(self) -> None:
-        """Cut every guest's power and remove every file; may be called again."""
+        """Cut every guest's power and remove the lab's files. A second call is harmless."""
         for guest in self.guests:
             guest.close()
         self.network.close()

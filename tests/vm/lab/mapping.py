@@ -1,7 +1,7 @@
-"""Device-mapper tables which make a disk of one guest fail, in the ways disks fail. Pure.
+"""Device-mapper tables that inject disk faults. This module does no I/O.
 
-dm-delay has one device for reads and another for writes, so with a device that only fails as the
-other of the two it makes reads or writes fail alone, on every kernel.
+dm-delay can send reads to one device and writes to another. If either is a device that always
+fails, only reads or only writes fail. This works on every kernel.
 
 >>> table("/dev/vdb", "/dev/mapper/broken", 100, Faults(bad=(Stretch(10, 20),)))
 '0 10 linear /dev/vdb 0\\n10 10 error\\n20 80 linear /dev/vdb 20\\n'
@@ -17,7 +17,7 @@ STALL_MS = 3_600_000
 
 @dataclass(frozen=True, slots=True)
 class Stretch:
-    """Sectors [start, end) of 512 bytes where I/O fails."""
+    """A range [start, end) of 512-byte sectors in which reads, writes or both fail."""
 
     start: int
     end: int
@@ -31,15 +31,15 @@ class Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """All that is wrong with a disk at one time; by default nothing."""
+    """The faults in force on one disk. The default is a healthy disk."""
 
     bad: tuple[Stretch, ...] = ()
     read_delay_ms: int = 0
     write_delay_ms: int = 0
     stalls_from: int | None = None
-    """Writes from this sector on wait until the next table; flushes do not."""
+    """Writes from this sector on wait until the next table is loaded. Flushes do not wait."""
     loses_writes: bool = False
-    """Writes are acknowledged and dropped; with no other fault at the same time."""
+    """Writes are acknowledged and dropped. This cannot be combined with other faults."""
 
     @property
     def any(self) -> bool:
@@ -47,7 +47,7 @@ class Faults:
 
 
 def table(device: str, broken: str, sectors: int, faults: Faults) -> str:
-    """Lines for `dmsetup load`; broken is a device of the same size on which all I/O fails."""
+    """Return a table for `dmsetup load`. `broken` is an equally large device that always fails."""
     if faults.loses_writes:
         if faults != Faults(loses_writes=True):
             raise LabError("a disk that loses writes cannot have another fault as well")
@@ -62,7 +62,7 @@ def table(device: str, broken: str, sectors: int, faults: Faults) -> str:
 
 
 def _target(device: str, broken: str, start: int, faults: Faults) -> str:
-    """What the sectors from this one on, up to the next edge, are."""
+    """Return the device-mapper target for the segment that begins at sector `start`."""
     if faults.stalls_from is not None and start >= faults.stalls_from:
         return f"delay {device} {start} 0 {device} {start} {STALL_MS} {device} {start} 0"
     here = [one for one in faults.bad if one.start <= start < one.end]

@@ -1,7 +1,7 @@
-"""The network between the guests: what was cut, what is late, what has passed.
+"""The network between the guests, with link cuts, delays and traffic counters.
 
->>> lab.network.isolate("node1")             # it hears nobody, nobody hears it
->>> lab.network.cut("node1", "node2")        # what node1 sends does not reach node2
+>>> lab.network.isolate("node1")             # node1 can neither send nor receive
+>>> lab.network.cut("node1", "node2")        # drops packets from node1 to node2
 >>> lab.network.heal()
 """
 
@@ -21,7 +21,7 @@ ANSWER_LIMIT_S = 20.0
 
 
 class Network:
-    """Orders to the switch; each is in force when its method returns."""
+    """The client of the switch process. Each change is in force when its method returns."""
 
     def __init__(self, folder: Path) -> None:
         self._lock = threading.RLock()
@@ -37,36 +37,36 @@ class Network:
         self._delays_s: dict[tuple[str, str], float] = {}
 
     def plug(self, port: str, ours: Path, guests: Path) -> None:
-        """Make the port ready for a guest that is about to be switched on."""
+        """Prepare a switch port for a guest that is about to be powered on."""
         self._ask({"do": "plug", "port": port, "ours": str(ours), "guests": str(guests)})
 
-    # --- cuts --------------------------------------------------------------------------------
+    # --- cuts and delays ---------------------------------------------------------------------
 
     def isolate(self, node: str) -> None:
-        """It hears nobody, nobody hears it."""
+        """Drop all packets from and to this node."""
         self.mute(node)
         self.deafen(node)
 
     def mute(self, node: str) -> None:
-        """Nobody hears it any more; it hears the others."""
+        """Drop the packets that this node sends. It still receives."""
         with self._lock:
             self._cut_from.add(node)
             self._send_rules()
 
     def deafen(self, node: str) -> None:
-        """It hears nobody any more; the others hear it."""
+        """Drop the packets that are sent to this node. It can still send."""
         with self._lock:
             self._cut_to.add(node)
             self._send_rules()
 
     def cut(self, source: str, target: str, *, both_ways: bool = False) -> None:
-        """What the source sends does not reach the target; the other way only if asked for."""
+        """Drop the packets from `source` to `target`, and with `both_ways` the reverse too."""
         with self._lock:
             self._cut_pairs |= _pairs(source, target, both_ways)
             self._send_rules()
 
     def split(self, *sides: Iterable[str]) -> None:
-        """Guests of different sides do not hear each other."""
+        """Partition the network, so that guests on different sides cannot reach each other."""
         groups = [tuple(side) for side in sides]
         with self._lock:
             for number, group in enumerate(groups):
@@ -77,14 +77,14 @@ class Network:
             self._send_rules()
 
     def delay(self, source: str, target: str, late_s: float, *, both_ways: bool = False) -> None:
-        """What goes from one to the other comes later by this; 0 ends it."""
+        """Delay the packets from `source` to `target` by `late_s`. 0 removes the delay."""
         with self._lock:
             for pair in _pairs(source, target, both_ways):
                 self._delays_s[pair] = late_s
             self._send_rules()
 
     def heal(self) -> None:
-        """No cut and no delay is left."""
+        """Remove all cuts and delays."""
         with self._lock:
             for rules in (self._cut_from, self._cut_to, self._cut_pairs, self._delays_s):
                 rules.clear()
@@ -102,14 +102,12 @@ class Network:
             }
         )
 
-    # --- counts ------------------------------------------------------------------------------
-
     def counts(self) -> dict[tuple[str, str], Count]:
-        """What went from one guest to another so far."""
+        """Return the traffic counters for each pair of source and target guest."""
         listed = self._ask({"do": "counts"})["counts"]
         return {(one, other): Count(**count) for one, other, count in listed}
 
-    # --- the process -------------------------------------------------------------------------
+    # --- the switch process ------------------------------------------------------------------
 
     def _ask(self, message: Message) -> Message:
         reader = Reader()
@@ -127,7 +125,7 @@ class Network:
         return self._process.pid
 
     def close(self) -> None:
-        """End the switch."""
+        """Kill the switch process."""
         self._ours.close()
         self._process.kill()
         self._process.wait()

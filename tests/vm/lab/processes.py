@@ -1,4 +1,4 @@
-"""Child processes that the kernel kills when we end, however we end.
+"""Child processes that the kernel kills when this process exits, even after SIGKILL.
 
 >>> process = start(["qemu-system-x86_64", ...], log=folder / "qemu.log")
 """
@@ -17,7 +17,7 @@ from tests.vm.lab.errors import LabError
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """What to start."""
+    """A request to start a child process. `started` receives the process or the error."""
 
     command: Sequence[str]
     log: Path
@@ -26,7 +26,7 @@ class Order:
 
 
 class Parent:
-    """Starts all processes from one thread that lasts as long as we do.
+    """The thread that starts all child processes. It runs until this process exits.
 
     The kernel kills a child with PR_SET_PDEATHSIG when the *thread* that started it ends, so a
     guest that a test starts in a short thread of its own would die with that thread.
@@ -73,5 +73,5 @@ _parent = Parent()
 
 
 def start(command: Sequence[str], log: Path, fds: Sequence[int] = ()) -> "subprocess.Popen[bytes]":
-    """Start it, with what it prints appended to the log, and with these descriptors."""
+    """Start a command that appends its output to `log` and inherits the descriptors `fds`."""
     return _parent.start(Order(command, log, fds))

@@ -1,4 +1,4 @@
-"""QEMU: its command line, made from what a guest has; its process, which never outlives us."""
+"""QEMU's command line for a guest, and the QEMU process."""
 
 import os
 import signal
@@ -16,19 +16,19 @@ ACCELERATORS = {
     # allocator's cmpxchg16b loop.
     "tcg": ("-accel", "tcg,tb-size=256", "-cpu", "qemu64,+rdrand,-cx16"),
 }
-"""Emulated: with a bound on translated code, in MiB (it may grow to a GiB for every guest), and a
-plain processor, because what makes a real one fast or safe (AVX, ERMS, SMAP) makes this one slow.
+"""QEMU's options for each accelerator. Emulation (TCG) limits its cache of translated code, which
+could grow to 1 GiB per guest, and uses a plain CPU, because AVX, ERMS and SMAP emulate slowly.
 """
 FOR_SPEED = (
     "mitigations=off",
     "init_on_alloc=0",
     "nokaslr",
-    "norandmaps",  # programs start three times as fast where an emulator has them translated
+    "norandmaps",  # Programs start three times as fast when the emulator can reuse translations.
     "rodata=off",
-    "acpi=noirq",  # or a third of a second for each interrupt line
+    "acpi=noirq",  # ACPI routing would take a third of a second per interrupt line.
     "cryptomgr.notests",
 )
-"""Words of the kernel's command line; none concerns md or the block layer."""
+"""Kernel parameters that speed up a guest. None of them affects md or the block layer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,14 +39,14 @@ class Drive:
     serial: str
     shared: bool
     direct: bool
-    """Whether its file system can bypass the host's page cache."""
+    """True if the image's file system on the host supports O_DIRECT."""
     throttle: str = ""
     """Further options of QEMU's -drive, such as throttling.iops-total=100."""
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """All that makes up one guest; folder is its own, for sockets and logs."""
+    """The configuration of one guest. `folder` holds that guest's sockets and logs."""
 
     name: str
     folder: Path
@@ -67,7 +67,7 @@ class Machine:
         return self.folder / "console.log"
 
     def command(self) -> list[str]:
-        """What to execute."""
+        """Return QEMU's command line."""
         return [
             PROGRAM,
             *("-name", self.name, *ACCELERATORS[self.accelerator]),
@@ -128,7 +128,7 @@ def _disk(number: int, drive: Drive) -> list[str]:
 
 
 class Process:
-    """A QEMU that runs, or has ended; killed by the kernel if we die before it."""
+    """A QEMU process. The kernel kills it if the lab's process dies first."""
 
     def __init__(self, machine: Machine) -> None:
         log = machine.folder / "qemu.log"
@@ -144,7 +144,7 @@ class Process:
         return self._popen.poll() is None
 
     def wait(self, timeout_s: float) -> bool:
-        """Whether it has ended, at the latest after this time."""
+        """Wait for the process to exit. Return False if it is still running after the timeout."""
         try:
             self._popen.wait(timeout_s)
         except subprocess.TimeoutExpired:
@@ -152,13 +152,13 @@ class Process:
         return True
 
     def kill(self) -> None:
-        """It has ended when this returns."""
+        """Send SIGKILL and wait until the process has exited."""
         if self.alive:
             self._popen.send_signal(signal.SIGKILL)
         self._popen.wait()
 
     def stop(self) -> None:
-        """Every one of its threads stands when this returns."""
+        """Send SIGSTOP and wait until all threads of the process have stopped."""
         self._popen.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WNOWAIT)
 
@@ -166,5 +166,5 @@ class Process:
         self._popen.send_signal(signal.SIGCONT)
 
     def complaint(self) -> str:
-        """What QEMU itself had to say."""
+        """Return QEMU's own output, which is usually an error message."""
         return self._log.read_text(errors="replace").strip()

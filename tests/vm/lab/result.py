@@ -1,14 +1,14 @@
-"""What a command in a guest did."""
+"""The result of a command in a guest."""
 
 from dataclasses import dataclass
 
 SHOWN_MAX = 4000
-"""Characters of output that an error shows; the last ones."""
+"""An error message shows at most this many characters from the end of stdout and of stderr."""
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """Exit code (None: killed after its time), output, and what it took."""
+    """A command's exit code, output and duration. `rc` is None if the command timed out."""
 
     command: str
     rc: int | None

@@ -1,4 +1,4 @@
-"""This terminal, connected to a guest's shell or console until Ctrl-] is typed."""
+"""Interactive connection of this terminal to a guest's shell or console."""
 
 import os
 import select
@@ -10,11 +10,11 @@ import tty
 from pathlib import Path
 
 LEAVE = b"\x1d"
-"""Ctrl-], as telnet has it."""
+"""Ctrl-] ends the session, as in telnet."""
 
 
 def attach(path: Path, *, resize: bool) -> None:
-    """Both ways until one side ends; resize: tell a shell how large this terminal is."""
+    """Relay this terminal to the socket. `resize` first sends the window size to the shell."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(path))
         if resize:

@@ -1,4 +1,4 @@
-"""A unix socket on the host that leads to a unix socket in a guest, through the guest's agent.
+"""Forwarding of a Unix socket on the host to a Unix socket in a guest, through the guest's agent.
 
 >>> Client(guest.tunnel("/run/mdcluster/control.sock"))
 """
@@ -13,16 +13,16 @@ from tests.vm.lab.errors import LabError
 from tests.vm.standalone.frames import Message, bytes_of, text_of
 
 RECEIVE_S = 5.0
-"""How long the agent waits for bytes before it is asked again."""
+"""How long one receive request waits for data in the guest before it is repeated."""
 PIECE_BYTES = 1 << 16
 Ask = Callable[[Message, float], Message]
 
 
 class Tunnel:
-    """Takes connections until it is closed; each lasts as long as both of its ends."""
+    """A listening socket on the host. A forwarded connection ends when either side closes it."""
 
     def __init__(self, path: Path, target: str, ask: Ask) -> None:
-        """path: the socket on the host; target: the one in the guest, looked up each time."""
+        """Listen at `path`. Each client gets a new connection to `target` in the guest."""
         self.path = path
         self._target = target
         self._ask = ask
@@ -44,7 +44,7 @@ class Tunnel:
                 threading.Thread(target=self._serve, args=(near,), daemon=True).start()
 
     def _serve(self, near: socket.socket) -> None:
-        """The way there in this thread, the way back in another one."""
+        """Forward data to the guest in this thread, and start a thread for the other direction."""
         with near, suppress(OSError, LabError):
             stream = self._ask({"do": "connect", "path": self._target}, 0.0)["stream"]
             threading.Thread(target=self._back, args=(near, stream), daemon=True).start()

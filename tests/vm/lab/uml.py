@@ -1,6 +1,6 @@
-"""Guests in Debian's User-Mode Linux, whose programs compute at the host's speed.
+"""Guests under Debian's User-Mode Linux, in which programs run at the host's CPU speed.
 
-A guest has the same channels as under QEMU. Its ports are serial lines, and it has no shell.
+A guest has the agent and fence ports that it has under QEMU, as serial lines. It has no shell port.
 """
 
 import os
@@ -17,11 +17,11 @@ from tests.vm.lab.processes import start
 from tests.vm.standalone.ports import UML_LINES
 
 NO_REBOOT = ("bash", "-c", 'exec -a /no-reboot "$0" "$@"')
-"""To reboot, the kernel executes its argv[0] again. With this one it ends instead."""
+"""The kernel reboots by executing its argv[0]. This invalid argv[0] makes it exit instead."""
 
 
 class Process(qemu.Process):
-    """A kernel, and the processes of its group: its disk thread and the guest's programs."""
+    """A User-Mode Linux kernel with its process group: the disk thread and the guest's programs."""
 
     def __init__(self, machine):
         if machine.cpus > 1 or any(drive.throttle for drive in machine.drives):
@@ -37,7 +37,7 @@ class Process(qemu.Process):
             lines = {UML_LINES[name]: port.fileno() for name, port in ports.items()}
             command = _command(machine, lines, card.fileno())
             self._popen = start(command, machine.console, [*lines.values(), card.fileno()])
-        # Only the kernel itself dies with us. This shell ends the rest once its input closes.
+        # Only the kernel's process dies with the lab. At EOF, this shell kills the whole group.
         self._reaper = subprocess.Popen(
             ["sh", "-c", f"read _; kill -KILL -{self.pid}"],
             stdin=subprocess.PIPE,
@@ -46,7 +46,7 @@ class Process(qemu.Process):
         )
 
     def kill(self):
-        """No write of the guest lands after this returns."""
+        """Kill the whole process group. No write of the guest reaches a disk after this returns."""
         if self._reaper.poll() is not None:
             return
         with suppress(ProcessLookupError):
@@ -58,7 +58,7 @@ class Process(qemu.Process):
             time.sleep(0.005)
 
     def complaint(self):
-        return ""  # the console has it
+        return ""  # The kernel's own errors are in the console log.
 
 
 def _command(machine, lines, card):
