@@ -1,5 +1,5 @@
-"""The figures of docs/reference/PERFORMANCE.md: `python -m tests.bench`. Printed, never asserted.
+"""Benchmarks for docs/reference/PERFORMANCE.md: `python -m tests.bench`.
 
-Real daemons on loopback with default settings; what is compared is measured side by side, in
-the same run, on the same file system.
+Real daemons run on loopback with default settings. Results are printed, never asserted.
+Alternatives are measured in the same run and on the same file system.
 """

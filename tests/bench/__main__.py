@@ -1,4 +1,4 @@
-"""`python -m tests.bench [--kills N] [--part NAME ...] [--json]`."""
+"""Run the benchmarks with real daemons on loopback and print their results as a table."""
 
 import argparse
 import os
@@ -32,13 +32,12 @@ PARTS: dict[str, Part] = {
     "nbd": lambda base, _: data.latency(base),
     "embedded": lambda base, _: embedded.against_qemu(base),
 }
-"""In the order of the table."""
+"""All benchmarks, in the order in which they are printed."""
 
 
 def main() -> int:
-    """Measure, print, leave nothing behind."""
     options = _parse()
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # daemons start as they do when installed
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # Installed daemons have cached byte code too.
     facts = {
         "date": datetime.now(UTC).date().isoformat(),
         "command": "python -m tests.bench " + " ".join(sys.argv[1:]),

@@ -1,4 +1,4 @@
-"""What an idle cluster and a short command cost."""
+"""Benchmarks of an idle daemon's CPU and memory use, and of the run time of short commands."""
 
 import os
 import subprocess
@@ -21,11 +21,11 @@ IMAGE_MIB = 16
 
 
 def idle(base: Path, nodes: int) -> list[Figure]:
-    """The worst daemon of a cluster that runs one array which nobody uses."""
+    """Measure the CPU and memory use of daemons that run one unused array."""
     with lab(base, nodes) as cluster:
         cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
         progress(f"{nodes} nodes idle for {SETTLE_S + IDLE_S:g} s")
-        time.sleep(SETTLE_S)  # what starting left to do
+        time.sleep(SETTLE_S)  # Let the start-up work finish.
         before = {daemon.name: _cpu_s(daemon) for daemon in cluster.living}
         began_s = time.monotonic()
         time.sleep(IDLE_S)
@@ -46,7 +46,7 @@ def idle(base: Path, nodes: int) -> list[Figure]:
 
 
 def _cpu_s(daemon: Daemon) -> float:
-    """User and system time (proc(5), /proc/PID/schedstat: nanoseconds on a CPU, of all threads)."""
+    """Return the CPU time of the daemon's current threads (`schedstat` is in nanoseconds)."""
     tasks = Path(f"/proc/{daemon.pid}/task")
     spent_ns = 0
     for task in tasks.iterdir():
@@ -61,9 +61,9 @@ def _rss_mib(daemon: Daemon) -> float:
 
 
 def client(base: Path) -> list[Figure]:
-    """Short commands from exec to exit, in turn with the bare interpreter and with mdadm.
+    """Time short commands from exec to exit, alternating with a bare interpreter and with mdadm.
 
-    mdadm has no array of md to print here: it examines a member, which is a smaller thing.
+    There is no kernel array here, so mdadm only examines a member, which is less work.
     """
     taken: dict[str, list[float]] = {}
 
@@ -76,7 +76,7 @@ def client(base: Path) -> list[Figure]:
         follower = cluster.others(cluster.writer())[0]
         mdcadm = [installed("mdcadm"), "--socket", str(follower.socket)]
         leg = str(images[2])
-        _run_ms([*mdcadm, "--detail", "r"])  # compiles what was never compiled
+        _run_ms([*mdcadm, "--detail", "r"])  # This untimed run fills the byte code cache.
         for number in range(COMMANDS):
             progress(f"commands, round {number + 1} of {COMMANDS}")
             take("detail", [*mdcadm, "--detail", "r"])

@@ -1,4 +1,4 @@
-"""The data path: a resync beside `cp` of the same files, and what writers feel of it."""
+"""Benchmarks of resync speed against `cp`, and of write latency during a resync."""
 
 import asyncio
 import os
@@ -21,7 +21,7 @@ BLOCK_BYTES = 4096
 
 
 def resync(base: Path) -> list[Figure]:
-    """Rounds of: a resync of two files, then cp of the one to the other, with fsync and without."""
+    """Compare the speed of a resync with `cp` of the same files, with and without fsync."""
     resync_mib_s: list[float] = []
     cp_mib_s: list[float] = []
     synced_mib_s: list[float] = []
@@ -54,7 +54,7 @@ def resync(base: Path) -> list[Figure]:
 
 
 def _resync_mib_s(writer: Daemon, began: int) -> float:
-    """By the writer's own log: from `sync_started` to `sync_finished`, its commits included."""
+    """Return the speed between `sync_started` and `sync_finished` in the writer's log."""
     writer.until_line(
         lambda line: line["event"] == "sync_finished" and line not in writer.lines[:began],
         "the resync ends",
@@ -67,7 +67,7 @@ def _resync_mib_s(writer: Daemon, began: int) -> float:
 
 
 def _seconds(stamp: str) -> float:
-    """Of the day, from ...T12:34:56.789Z."""
+    """Convert a timestamp such as ...T12:34:56.789Z to seconds since midnight."""
     hours, minutes, seconds = stamp.partition("T")[2].rstrip("Z").split(":")
     return 3600 * int(hours) + 60 * int(minutes) + float(seconds)
 
@@ -83,7 +83,7 @@ def _mib_s(command: list[str], fsync: Path | None = None) -> float:
 
 
 def latency(base: Path) -> list[Figure]:
-    """4 KiB writes through NBD on a follower, one at a time: quiet, then during a resync."""
+    """Time single 4 KiB NBD writes on a follower, first on an idle array, then during a resync."""
     with lab(base, 3) as cluster:
         images = [cluster.image(f"i{leg}", RESYNC_MIB) for leg in range(2)]
         quiet_ms = _one_array(cluster, "quiet", images, during_resync=False)
@@ -97,7 +97,7 @@ def latency(base: Path) -> list[Figure]:
 
 
 def _one_array(cluster: Lab, name: str, images: list[Path], *, during_resync: bool) -> list[float]:
-    """A new array, the times of the writes to it (ms), and its end."""
+    """Create an array, time writes to it and stop it. Return the latencies in milliseconds."""
     progress(f"NBD writes, array {name}")
     for image in images:
         noisy(image, RESYNC_MIB)
@@ -109,13 +109,13 @@ def _one_array(cluster: Lab, name: str, images: list[Path], *, during_resync: bo
 
 
 def _stopped(cluster: Lab, name: str) -> bool:
-    """Refused while the client that has gone is not seen to be gone."""
+    """Stop the array. This is refused until the daemon notices that the NBD client has left."""
     cluster.end(name)
     return True
 
 
 async def _writes(cluster: Lab, user: Daemon, name: str, *, during_resync: bool) -> list[float]:
-    """Milliseconds of each write; at most WRITES, during a resync only those that fell into it."""
+    """Return the latencies in ms of up to `WRITES` writes. `during_resync` stops at its end."""
     rng = random.Random(name)
     writer = cluster.writer()
     seen = sum(line["event"] == "sync_finished" for line in writer.lines)

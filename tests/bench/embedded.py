@@ -1,4 +1,4 @@
-"""The embedded driver against qemu-nbd's quorum driver, each mirroring two files, under fio."""
+"""fio benchmark of the embedded driver against qemu-nbd's quorum driver, on two files each."""
 
 import json
 import os
@@ -19,9 +19,9 @@ SPAN_MIB = 256
 ROUNDS = 5
 ROUND_MS = 300
 LONG_ROUND_MS = 20_000
-"""For small requests at depth 16, whose speed varies most."""
+"""The length of a round of small requests at depth 16, whose speed varies most."""
 DEPTHS = (1, 16)
-LOADS = (  # label, fio's rw and bs, aim
+LOADS = (  # label, fio's --rw, fio's --bs, target ratio of our IOPS to qemu-nbd's
     ("1 MiB sequential write", "write", "1M", 0.8),
     ("1 MiB sequential read", "read", "1M", 0.8),
     ("4 KiB random write", "randwrite", "4k", 0.4),
@@ -35,17 +35,17 @@ class Server:
     pid: int
 
     def cpu_s(self) -> float:
-        return time.clock_gettime(~self.pid << 3 | 2)  # what clock_getcpuclockid(3) returns
+        return time.clock_gettime(~self.pid << 3 | 2)  # the clock ID of clock_getcpuclockid(3)
 
 
 @dataclass(frozen=True)
 class Sample:
     iops: float
-    cpu_us: float  # of the server, per request
+    cpu_us: float  # the server's CPU time per request
 
 
 def against_qemu(base: Path) -> list[Figure]:
-    """Each ratio is the median over rounds in which the two servers run back to back."""
+    """Return the median IOPS ratios over rounds in which the two servers run back to back."""
     figures = []
     with lab(base, 3) as cluster, _qemu(cluster, base / "qemu.sock") as qemu:
         ours = _embedded(cluster)
@@ -53,7 +53,7 @@ def against_qemu(base: Path) -> list[Figure]:
             for depth in DEPTHS:
                 what = f"{label}, depth {depth}"
                 progress(f"embedded driver and qemu-nbd: {what}")
-                if "write" in rw:  # sets the bitmap's bits, as a longer run would have
+                if "write" in rw:  # Set the bitmap's bits first, as a longer run would have.
                     _fio(ours, "randwrite", "4k", 32)
                 samples: dict[Server, list[Sample]] = {ours: [], qemu: []}
                 run_ms = LONG_ROUND_MS if (bs, depth) == ("4k", 16) else ROUND_MS
@@ -86,7 +86,7 @@ def _embedded(cluster: Lab) -> Server:
 
 @contextmanager
 def _qemu(cluster: Lab, socket: Path) -> Iterator[Server]:
-    # fifo reads one leg, as RAID1 does; the default reads both and compares them.
+    # With "fifo" qemu reads one image, as RAID1 does. By default it reads and compares both.
     options = ["driver=quorum", "vote-threshold=1", "read-pattern=fifo"]
     for leg, image in enumerate(_images(cluster, "qemu")):
         options += [f"children.{leg}.driver=raw", f"children.{leg}.file.filename={image}"]
@@ -101,7 +101,7 @@ def _qemu(cluster: Lab, socket: Path) -> Iterator[Server]:
 
 
 def _scheduled_like(pid: int) -> list[str]:
-    """As root the daemon has real-time priority, which must not count as speed."""
+    """Return a command prefix that gives the real-time priority of `pid`, for a fair comparison."""
     priority = os.sched_getparam(pid).sched_priority
     return ["chrt", "--rr", str(priority)] if priority else []
 
@@ -116,6 +116,6 @@ def _fio(server: Server, rw: str, bs: str, depth: int, run_ms: int = ROUND_MS) -
     before_s = server.cpu_s()
     output = subprocess.check_output(command, text=True, timeout=LIMIT_S + run_ms / 1000)
     cpu_s = server.cpu_s() - before_s
-    job = json.loads(output[output.index("{") :])["jobs"][0]  # after the engine's greeting
+    job = json.loads(output[output.index("{") :])["jobs"][0]  # Skip the NBD engine's banner.
     result = job[rw.removeprefix("rand")]
     return Sample(result["iops"], 1e6 * cpu_s / result["total_ios"])

@@ -1,4 +1,4 @@
-"""Figures: numbers with a unit, what they aim at, and the table they are printed as."""
+"""Benchmark results with their units and targets, and the table that shows them."""
 
 import json
 import math
@@ -11,7 +11,7 @@ from typing import Literal, TextIO
 
 @dataclass(frozen=True, slots=True)
 class Figure:
-    """One line of the table. aim: what `value` must not exceed (`at_most`) or fall below."""
+    """One row of results. `aim` is the target for `value`, an upper or lower bound by `sense`."""
 
     part: str
     what: str
@@ -36,7 +36,7 @@ class Figure:
 
 
 def percentile(values: Iterable[float], share: float) -> float:
-    """The nearest-rank percentile: a value that was really measured (share in 0..1)."""
+    """Return the nearest-rank percentile, which is a measured value. `share` is from 0 to 1."""
     ordered = sorted(values)
     assert ordered, "nothing was measured"
     return ordered[max(math.ceil(share * len(ordered)) - 1, 0)]
@@ -45,7 +45,7 @@ def percentile(values: Iterable[float], share: float) -> float:
 def spread(
     part: str, what: str, values: Sequence[float], unit: str, aim_p99: float | None = None
 ) -> list[Figure]:
-    """p50, p99 and max of the same measurement."""
+    """Return three rows for these values: p50, p99 and the maximum."""
     note = f"n={len(values)}"
     return [
         Figure(part, f"{what}, p50", percentile(values, 0.50), unit, note=note),
@@ -69,7 +69,7 @@ def _row(figure: Figure) -> tuple[str, ...]:
 
 
 def show(figures: Sequence[Figure], facts: dict[str, str], *, as_json: bool) -> None:
-    """On standard output: JSON, a table for people on a terminal, plain columns in a pipe."""
+    """Print the results as JSON, as a coloured table on a terminal, or as plain columns."""
     if as_json:
         rows = [asdict(figure) | {"verdict": figure.verdict} for figure in figures]
         print(json.dumps({"facts": facts, "figures": rows}, indent=2))
@@ -80,7 +80,7 @@ def show(figures: Sequence[Figure], facts: dict[str, str], *, as_json: bool) -> 
 
 
 def plain(figures: Sequence[Figure], facts: dict[str, str], width: int = 200) -> list[str]:
-    """Lines of columns; no line is cut in a pipe."""
+    """Return the table as lines of text. Only the `facts` are truncated to `width`."""
     rows = [HEAD, *map(_row, figures)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(HEAD))]
     numbers = (HEAD.index("value"), HEAD.index("aim"))
@@ -95,7 +95,7 @@ def plain(figures: Sequence[Figure], facts: dict[str, str], width: int = 200) ->
 
 
 def _rich(figures: Sequence[Figure], facts: dict[str, str]) -> None:
-    from rich.console import Console  # noqa: PLC0415 - only where somebody sees it
+    from rich.console import Console  # noqa: PLC0415 - only a terminal needs rich
     from rich.table import Table  # noqa: PLC0415
 
     table = Table(title="mdcluster, side by side on this machine", title_justify="left")
@@ -118,7 +118,7 @@ def _rich(figures: Sequence[Figure], facts: dict[str, str]) -> None:
 
 
 def progress(text: str, stream: TextIO = sys.stderr) -> None:
-    """What is measured now, for who waits at a terminal."""
+    """Show the current step in one updating line, if `stream` is a terminal."""
     if stream.isatty():
         stream.write(f"\r\x1b[K{text}")
         stream.flush()

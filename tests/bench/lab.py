@@ -1,4 +1,4 @@
-"""A cluster to measure: arrays made, events with the time they came, what was on disk."""
+"""A cluster of real daemons for the benchmarks, and helpers for files and commands."""
 
 import os
 import subprocess
@@ -16,19 +16,19 @@ from tests.cluster import fork_server
 from tests.cluster.harness import LIMIT_S, Cluster, Daemon, TooLongError
 
 LOOK_S = 0.02
-"""How often a state is looked at that no event tells of."""
+"""The polling interval for states that no event announces."""
 
 
 class Lab(Cluster):
-    """A cluster with the few words the measurements need."""
+    """A cluster with helpers that create, stop and repair arrays for measurements."""
 
     def _daemon(self, name: str, port: int) -> Daemon:
         daemon = super()._daemon(name, port)
-        daemon.launch = fork_server.execute  # start-up time and memory are among the figures
+        daemon.launch = fork_server.execute  # A fork would distort start-up time and memory use.
         return daemon
 
     def make(self, name: str, images: list[Path], *, clean: bool) -> ArrayDetail:
-        """A raid1 on all nodes."""
+        """Create a RAID1 and wait until all live nodes run it."""
         paths = tuple(str(image) for image in images)
         args = CreateArgs(_proposal(), name, 1, len(paths), paths, assume_clean=clean)
         self.writer().ask(Verb.CREATE, args)
@@ -41,7 +41,7 @@ class Lab(Cluster):
         self.writer().ask(Verb.STOP, StopArgs(_proposal(), name))
 
     def put_back(self, name: str, device: str) -> None:
-        """A member that was failed, added again and in sync."""
+        """Re-add a failed member and wait until it is in sync."""
         self.writer().ask(Verb.READD, MemberArgs(_proposal(), name, device))
         self.until(lambda: not self.detail(name).sync and self._whole(name), f"{name} is whole")
 
@@ -53,14 +53,14 @@ class Lab(Cluster):
             return client.ask(Verb.DETAIL, ArrayArgs(name), ArrayDetail)
 
     def until(self, reached: Callable[[], bool], what: str) -> None:
-        """Look until it is so; never more precise than LOOK_S, so nothing is timed with it."""
+        """Poll until `reached` is true. The interval is too coarse for timing anything."""
         end_s = time.monotonic() + LIMIT_S
         while True:
             try:
                 if reached():
                     return
             except ControlError:
-                pass  # nobody to be asked just now
+                pass  # No daemon can answer at the moment.
             if time.monotonic() > end_s:
                 logs = "\n".join(daemon.log(10) for daemon in self.daemons.values())
                 raise TooLongError(f"not within {LIMIT_S:g} s: {what}\n{logs}")
@@ -72,7 +72,7 @@ class Lab(Cluster):
 
 @contextmanager
 def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[Lab]:
-    """All nodes up, an empty directory of images, default settings."""
+    """Yield a running cluster with default settings and an empty image directory."""
     base.mkdir()
     with Lab(base, nodes, default_timings=True) as made:
         if keys:
@@ -82,7 +82,7 @@ def lab(base: Path, nodes: int, *, keys: bool = False) -> Iterator[Lab]:
 
 
 def noisy(image: Path, mib: int) -> Path:
-    """Fill an image: no holes for anybody to skip, no two images alike."""
+    """Fill an image with random data, so that it has no holes and differs from other images."""
     block = os.urandom(1 << 20)
     with image.open("wb") as file:
         for _ in range(mib):
@@ -92,7 +92,7 @@ def noisy(image: Path, mib: int) -> Path:
 
 
 def forget_cached(*files: Path) -> None:
-    """Drop the page cache of files, as if they had not been read yet."""
+    """Drop these files from the page cache."""
     for path in files:
         fd = os.open(path, os.O_RDONLY)
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
@@ -100,17 +100,17 @@ def forget_cached(*files: Path) -> None:
 
 
 def clean_environment() -> dict[str, str]:
-    """What a shell of root has; nothing that makes python write or read other files."""
+    """Return a minimal environment, without variables that change which files Python uses."""
     return {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "HOME": "/"}
 
 
 def installed(command: str) -> str:
-    """A console script of this virtual environment."""
+    """Return the path of a console script in this virtual environment."""
     return str(Path(sys.executable).with_name(command))
 
 
 def run(*words: str) -> None:
-    """To its end, in a clean environment."""
+    """Run a command in a minimal environment and wait for it to succeed."""
     subprocess.run(
         words, env=clean_environment(), stdout=subprocess.DEVNULL, timeout=LIMIT_S, check=True
     )

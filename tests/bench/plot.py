@@ -1,4 +1,4 @@
-"""Draws the cost against arrays and nodes from the output of `python -m tests.bench --json`."""
+"""Plot cost against the number of arrays and nodes, from `python -m tests.bench --json`."""
 
 import argparse
 import json
@@ -34,7 +34,7 @@ def draw(rows: list[dict], output: Path) -> None:
             raise SystemExit("no figures to draw: run the parts 'arrays' and 'nodes' with --json")
         _panel(top, by_arrays, title, "arrays, on 3 nodes", AIMS[what])
         _panel(bottom, by_nodes, title, f"nodes, with {ARRAYS_FOR_NODES} arrays")
-    with mpl.rc_context({"svg.hashsalt": "mdcluster"}):  # the same figures give the same file
+    with mpl.rc_context({"svg.hashsalt": "mdcluster"}):  # A fixed salt makes the SVG reproducible.
         figure.savefig(output, metadata={"Date": None})
 
 

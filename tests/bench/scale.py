@@ -1,4 +1,4 @@
-"""The cost of a cluster against its arrays and its nodes. `tests.bench.plot` draws the result."""
+"""Benchmarks of cost against the number of arrays and nodes. `tests.bench.plot` plots them."""
 
 import os
 import time
@@ -23,14 +23,14 @@ RSS = "RSS of a daemon, worst"
 COMMIT = "commit / that of 3 nodes with one array, p50"
 AIMS = {CPU: 5.0, RSS: 150.0, COMMIT: 2.0}
 IDLE_S = 7.5
-"""An eighth of the period in which every array is refreshed."""
+"""An eighth of the period in which every array's superblocks are refreshed."""
 COMMITS = 20
 CREATORS = 16
 SETTLE_LIMIT_S = 120.0
 
 
 def by_arrays(base: Path, steps: tuple[int, ...] = ARRAYS) -> list[Figure]:
-    """Three nodes gain arrays; then the writer is killed, and later a follower is stopped."""
+    """Measure three nodes with more and more arrays, then a failover and a follower's stop."""
     base.mkdir()
     figures: list[Figure] = []
     with ExitStack() as owned:
@@ -77,7 +77,7 @@ def _grow(cluster: Lab, arrays: int) -> None:
     with ThreadPoolExecutor(CREATORS) as pool:
         list(pool.map(create, range(before, arrays)))
     if before == 1 < arrays:
-        # This writer's next periodic refresh is a minute away: it would look too idle.
+        # Transfer the writer role. This writer's next refresh is a minute away, so it is too idle.
         writer.ask(Verb.TRANSFER, NodeArgs(str(uuid.uuid4()), cluster.others(writer)[0].name))
         writer = cluster.writer(not_=writer.name)
         cluster.until(lambda: not writer.status().waiting, "the transfer is complete")
@@ -103,7 +103,7 @@ def _costs(
 ) -> list[Figure]:
     part, writer = _part(cluster), cluster.writer()
     progress(f"{part}: commits, then idle")
-    pairs = [(commit(), reference()) for _ in range(COMMITS)]  # in turn, to share any noise
+    pairs = [(commit(), reference()) for _ in range(COMMITS)]  # Alternate, so both share any noise.
     commit_ms, reference_ms = (percentile(column, 0.5) for column in zip(*pairs, strict=True))
     times = f"{commit_ms:.1f} / {reference_ms:.1f} ms, n={COMMITS}"
     percent, marks = _idle(writer)
@@ -117,7 +117,7 @@ def _costs(
 
 
 def _idle(writer: Daemon) -> tuple[float, int]:
-    """Percent of a core, and how many arrays had their superblocks refreshed meanwhile."""
+    """Return the CPU use in percent of a core, and the number of arrays refreshed meanwhile."""
     time.sleep(0.5)
     began_s, before_s = time.time(), _cpu_s(writer)
     time.sleep(IDLE_S)
@@ -127,7 +127,7 @@ def _idle(writer: Daemon) -> tuple[float, int]:
 
 
 def _cpu_s(daemon: Daemon) -> float:
-    """The clock of clock_getcpuclockid(3), which includes threads that have ended."""
+    """Return the daemon's CPU time by clock_getcpuclockid(3), which includes finished threads."""
     return time.clock_gettime(~daemon.pid << 3 | 2)
 
 

@@ -1,4 +1,4 @@
-"""How long --split suspends the writes of three busy nodes."""
+"""Benchmark of how long --split suspends the writes of three busy nodes."""
 
 from uuid import uuid4
 

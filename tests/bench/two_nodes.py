@@ -1,4 +1,4 @@
-"""Two nodes and a witness, on default timings: the writer freezes during a resync."""
+"""Benchmark of a failover with two nodes and a witness: the writer freezes during a resync."""
 
 import time
 

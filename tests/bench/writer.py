@@ -1,4 +1,4 @@
-"""How fast the cluster decides: a new writer after a kill, a commit acknowledged by all."""
+"""Benchmarks of the election after the writer is killed, and of commit latency."""
 
 import mmap
 import os
@@ -23,11 +23,11 @@ KEYS_AIM_RATIO = 1.1
 IMAGE_MIB = 16
 COMMITS = 100
 JOURNAL_BYTES = 2048
-"""About what one commit of an array adds to a journal."""
+"""Roughly the size that one commit of an array adds to a journal."""
 
 
 def takeover(base: Path, nodes: int, kills: int) -> list[Figure]:
-    """SIGKILL to the writer until another node says that it is it; an array runs meanwhile."""
+    """Measure the time from killing the writer to the next election, while an array runs."""
     with lab(base, nodes) as cluster:
         cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
         took_ms: list[float] = []
@@ -39,7 +39,7 @@ def takeover(base: Path, nodes: int, kills: int) -> list[Figure]:
 
 
 def _kill_writer(cluster: Lab) -> float:
-    """Milliseconds; everybody is back afterwards."""
+    """Kill the writer and restart it. Return the milliseconds until its successor was elected."""
     writer = cluster.writer()
     others = cluster.others(writer)
     seen = {daemon.name: len(daemon.lines) for daemon in others}
@@ -54,7 +54,7 @@ def _kill_writer(cluster: Lab) -> float:
 
 
 def _first_to_say(daemons: list[Daemon], seen: dict[str, int]) -> Daemon:
-    """Who says first that it is the writer itself."""
+    """Wait until all these daemons have logged a new writer, and return that writer."""
     with ThreadPoolExecutor(len(daemons)) as pool:
         waits = [pool.submit(_elected, daemon, daemons, seen) for daemon in daemons]
         names = {wait.result() for wait in waits}
@@ -62,7 +62,7 @@ def _first_to_say(daemons: list[Daemon], seen: dict[str, int]) -> Daemon:
 
 
 def _elected(daemon: Daemon, among: list[Daemon], seen: dict[str, int]) -> str:
-    """The name of the new writer, once this daemon knows it."""
+    """Wait until this daemon logs a new writer, and return the writer's name."""
     old = daemon.lines[: seen[daemon.name]]
     names = {other.name for other in among}
     line = daemon.until_line(
@@ -77,9 +77,9 @@ def _elected(daemon: Daemon, among: list[Daemon], seen: dict[str, int]) -> str:
 
 
 def commits(base: Path, nodes: int) -> list[Figure]:
-    """A spare taken out again and again: one commit each, and the same bare writes beside it.
+    """Time the commit that removes a spare, and compare it with the same disk writes alone.
 
-    Named by its UUID: a path would be looked at first, and that is no part of a commit.
+    The spare is named by UUID, because a path would add a device scan to the measured time.
     """
     with lab(base, nodes) as cluster, ExitStack() as owned:
         commit = _committer(cluster, owned)
@@ -101,7 +101,7 @@ def commits(base: Path, nodes: int) -> list[Figure]:
 
 
 def commits_with_keys(base: Path) -> list[Figure]:
-    """The same commits in two clusters, one with keys; they take turns, to share any noise."""
+    """Time commits with and without encryption. The two clusters alternate to share any noise."""
     base.mkdir()
     took_ms: dict[bool, list[float]] = {False: [], True: []}
     with ExitStack() as owned:
@@ -121,7 +121,7 @@ def commits_with_keys(base: Path) -> list[Figure]:
 
 
 def _committer(cluster: Lab, owned: ExitStack) -> Callable[[], float]:
-    """Each call makes one timed commit and returns its milliseconds."""
+    """Return a function that makes one commit and returns its duration in milliseconds."""
     cluster.make("r", [cluster.image(f"i{leg}", IMAGE_MIB) for leg in range(2)], clean=True)
     spare = str(cluster.image("spare", IMAGE_MIB))
     client = owned.enter_context(cluster.writer().client())
@@ -142,8 +142,8 @@ def _timed_ms(call: Callable[[], object]) -> float:
 
 
 class BareWrites:
-    """What one commit must at least put on disk: a quorum's journals (fdatasync), all at once;
-    then on each member, all at once, ring record and superblock (O_DIRECT|O_DSYNC), in turn."""
+    """The minimum disk writes of a commit. A quorum's journals are synced in parallel. Then all
+    members in parallel get a ring record followed by a superblock, with O_DIRECT and O_DSYNC."""
 
     def __init__(self, base: Path, journals: int, members: int) -> None:
         base.mkdir()
@@ -180,7 +180,7 @@ class BareWrites:
 
 
 def _open_direct(path: Path, flags: int) -> int:
-    """With room allocated, as on a member in use; without O_DIRECT where there is none."""
+    """Open a preallocated file, like a member in use, with O_DIRECT if that is supported."""
     path.write_bytes(bytes(2 << 20))
     try:
         return os.open(path, flags | os.O_DIRECT, 0o600)

@@ -1,6 +1,6 @@
-"""`python -m tests.demo`: a cluster of three on this machine, and what it does when one dies.
+"""The demo (`python -m tests.demo`): three nodes on this machine survive a node and disk failure.
 
-Needs no root and no kernel module. Exit codes: 0 all checks held, 1 one did not, 130 interrupted.
+It needs no root and no kernel module. Exit codes: 0 passed, 1 a check failed, 130 interrupted.
 """
 
 import argparse
@@ -26,7 +26,6 @@ LOG_HEAD = ("time", "level", "on", "event")
 
 
 def main() -> int:
-    """Run the demo; returns the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.demo",
         description="run a three-node cluster through a node failure and a disk failure",
@@ -55,7 +54,7 @@ def _tell(base: Path, view: View) -> int:
 
 
 def _logs(cluster: DemoCluster) -> Iterator[str]:
-    """What the daemons said last."""
+    """Yield the last log lines of each daemon."""
     for daemon in cluster.daemons.values():
         for line in daemon.lines[-LOG_LINES:]:
             facts = {key: value for key, value in line.items() if key not in LOG_HEAD}
@@ -65,7 +64,7 @@ def _logs(cluster: DemoCluster) -> Iterator[str]:
 
 @contextmanager
 def _place(keep: bool, view: View) -> Iterator[Path]:
-    """A directory for everything, gone at the end unless it is to be kept."""
+    """Yield a temporary directory for the demo's files, and delete it afterwards unless `keep`."""
     base = Path(tempfile.mkdtemp(prefix="mdcluster-demo-"))
     try:
         yield base

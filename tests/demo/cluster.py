@@ -1,8 +1,7 @@
-"""The demo's cluster: three daemons of :mod:`tests.cluster.harness`, watched and commanded.
+"""The demo's cluster: three daemons from `tests.cluster.harness`.
 
-What happens is read from the event streams of the control sockets; what changes is asked for
-with ``mdcadm``, whose main function runs in this process: so the time a change takes is the
-cluster's, not that of starting Python.
+Events come from the control sockets. Changes are made by calling the main function of `mdcadm` in
+this process, so that their measured time does not include starting Python.
 """
 
 import signal
@@ -36,17 +35,17 @@ speed_max_kib = {SPEED_KIB}
 window_min_kib = {WINDOW_KIB}
 window_max_kib = {WINDOW_KIB}
 """
-"""A resync slow enough to be watched, in windows of one size."""
+"""The resync is slow enough to watch, and all its windows have the same size."""
 IMAGE_MIB: Final = 40
 EVENTS_KEPT: Final = 2000
 LOOK_AGAIN_S: Final = 0.1
-"""Not all that changes makes an event (a lease does not): look again this often."""
+"""The polling interval for changes that produce no event, such as the renewal of a lease."""
 LIMIT_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
 class Happening:
-    """An event that a node told, and when it was heard (s, monotonic)."""
+    """An event from a node. `at_s` is its time of arrival on the monotonic clock."""
 
     at_s: float
     node: str
@@ -55,7 +54,7 @@ class Happening:
 
 
 class Feed:
-    """The event streams of all daemons as one; a stream that ends is opened again."""
+    """The merged event streams of all daemons. A stream that ends is reopened."""
 
     def __init__(self, daemons: list[Daemon]) -> None:
         self._news = threading.Condition()
@@ -65,29 +64,29 @@ class Feed:
             threading.Thread(target=self._listen, args=(daemon,), daemon=True).start()
 
     def close(self) -> None:
-        """Open no stream again; those that are open end with their daemons."""
+        """Stop reopening streams. The open streams end when their daemons exit."""
         self._closed.set()
 
     def recent(self, count: int) -> list[Happening]:
-        """The last events but those of every window."""
+        """Return the last `count` events, leaving out the frequent `sync_moved`."""
         with self._news:
             told = (one for one in reversed(self._kept) if one.kind != "sync_moved")
             return [one for _, one in zip(range(count), told, strict=False)][::-1]
 
     def heard(self, wanted: Callable[[Happening], bool], since_s: float = 0.0) -> list[Happening]:
-        """Such events since then, in their order."""
+        """Return the events since `since_s` that satisfy `wanted`, oldest first."""
         with self._news:
             return [one for one in self._kept if one.at_s >= since_s and wanted(one)]
 
     def wait(
         self, wanted: Callable[[Happening], bool], what: str, since_s: float = 0.0
     ) -> Happening:
-        """The first such event since then, heard already or to come within LIMIT_S."""
+        """Return the first event since `since_s` that satisfies `wanted`, waiting if needed."""
         self.until(lambda: bool(self.heard(wanted, since_s)), what)
         return self.heard(wanted, since_s)[0]
 
     def until(self, reached: Callable[[], bool], what: str, limit_s: float = LIMIT_S) -> None:
-        """Until something is so: looked at after every event."""
+        """Wait until `reached` is true. It is tested after every event and periodically."""
         end_s = time.monotonic() + limit_s
         while not reached():
             left_s = end_s - time.monotonic()
@@ -103,7 +102,7 @@ class Feed:
                     with self._news:
                         self._kept.append(happening)
                         self._news.notify_all()
-            except ControlError:  # not there yet, or gone
+            except ControlError:  # The daemon has not started yet, or has exited.
                 self._closed.wait(0.02)
 
     def _events(self, daemon: Daemon) -> Iterator[Happening]:
@@ -113,7 +112,7 @@ class Feed:
 
 
 class DemoCluster(Cluster):
-    """Three nodes on loopback, and images in a directory that all of them look into."""
+    """Three nodes on loopback that share one directory of member images."""
 
     def __init__(self, base: Path) -> None:
         super().__init__(base, settings=SETTINGS, default_timings=True)
@@ -128,7 +127,7 @@ class DemoCluster(Cluster):
         trace: TracebackType | None,
     ) -> None:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            signal.signal(number, signal.SIG_IGN)  # no impatience leaves a daemon behind
+            signal.signal(number, signal.SIG_IGN)  # A second Ctrl-C must not abort the clean-up.
         self.feed.close()
         super().__exit__(kind, error, trace)
 
@@ -137,15 +136,15 @@ class DemoCluster(Cluster):
 
     @property
     def nbd(self) -> dict[str, Path]:
-        """Where each node serves the array."""
+        """The path of the array's NBD socket on each node."""
         return {n: d.base / "run" / "nbd" / f"{ARRAY}.sock" for n, d in self.daemons.items()}
 
     def other_than(self, daemon: Daemon) -> Daemon:
-        """Another living node: commands may be given anywhere."""
+        """Return another live node, to show that commands work on any node."""
         return next(one for one in self.living if one is not daemon)
 
     def mdcadm(self, daemon: Daemon, *words: str) -> str:
-        """What mdcadm prints when this node carries the command out; CheckError if it fails."""
+        """Run `mdcadm` on this node and return its output. Raise `CheckError` if it fails."""
         out = StringIO()
         began_s = time.monotonic()
         with redirect_stdout(out), redirect_stderr(out):
@@ -156,12 +155,12 @@ class DemoCluster(Cluster):
         return out.getvalue().strip()
 
     def detail(self, daemon: Daemon | None = None) -> ArrayDetail:
-        """The array as a node sees it; by default the writer."""
+        """Return the array's detail as seen by this daemon, or by the writer if none is given."""
         with (daemon or self.writer()).client() as client:
             return client.ask(Verb.DETAIL, ArrayArgs(ARRAY), ArrayDetail)
 
     def until_running(self, count: int) -> None:
-        """Until so many nodes run the array."""
+        """Wait until exactly `count` nodes run the array."""
         self.feed.until(lambda: self._runs_on(count), f"{count} nodes run the array")
 
     def _runs_on(self, count: int) -> bool:
@@ -171,7 +170,7 @@ class DemoCluster(Cluster):
             return False
 
     def until_in_sync(self) -> ArrayDetail:
-        """Until no copying is under way or due: the array as it is then."""
+        """Wait until no sync is running or due, and return the array's detail."""
 
         def settled() -> bool:
             now = self.detail()

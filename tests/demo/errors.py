@@ -1,13 +1,12 @@
-"""What the demo found wrong."""
+"""Failed checks of the demo."""
 
 from mdcluster.errors import MdclusterError
 
 
 class CheckError(MdclusterError):
-    """Something is not as it must be; the text says what."""
+    """A check of the demo failed."""
 
 
 def check(condition: bool, text: str) -> None:
-    """CheckError with this text unless it is so."""
     if not condition:
         raise CheckError(text)

@@ -1,4 +1,4 @@
-"""The steps of the demo, in order; each ends in checks that it was so."""
+"""The steps of the demo, in order. Each step checks its own outcome."""
 
 import shutil
 import statistics
@@ -19,9 +19,9 @@ from tests.demo.view import View
 from tests.demo.workload import Clients, compare_legs, copied_up_to
 
 KILL_AT: Final = 0.4
-"""How much of the resync is done when its writer dies."""
+"""The fraction of the resync that is complete when the writer is killed."""
 TAKEOVER_MAX_S: Final = 5.0
-"""Beyond it the demo fails; a machine with some room takes one election timeout."""
+"""The demo fails if a takeover needs longer. An unloaded machine needs one election timeout."""
 WINDOW_SECTORS: Final = 2 * WINDOW_KIB
 TWICE_MAX_SECTORS: Final = 2 * WINDOW_SECTORS
 EXAMINED: Final = (
@@ -38,12 +38,12 @@ EXAMINED: Final = (
     "Device Role",
     "Array State",
 )
-"""What is shown of mdadm's words."""
+"""The fields of `mdadm --examine` that the demo shows."""
 
 
 @dataclass(slots=True)
 class Figures:
-    """What the table at the end shows."""
+    """The measurements for the summary table at the end of the demo."""
 
     election_s: float = 0.0
     takeover_s: float = 0.0
@@ -53,14 +53,14 @@ class Figures:
 
 @dataclass(slots=True)
 class Story:
-    """`run` it once, inside the cluster."""
+    """The steps of the demo. Call `run` once, inside the cluster's `with` block."""
 
     cluster: DemoCluster
     view: View
     figures: Figures = field(default_factory=Figures)
 
     def run(self) -> list[tuple[str, str]]:
-        """All steps; rows of the table: what, how much. CheckError, AssertionError: it failed."""
+        """Run all steps and return the rows of the summary table, as label and value."""
         self.elect()
         clients = self.create()
         with clients.load(clients.ahead) as load:
@@ -73,10 +73,10 @@ class Story:
         self.compare(clients, uuid)
         return self.table(clients)
 
-    # --- steps ---------------------------------------------------------------------------
+    # --- the demo's steps ----------------------------------------------------------------
 
     def elect(self) -> None:
-        """From three processes to one writer."""
+        """Start the three daemons and time the first election."""
         cluster = self.cluster
         ports = ", ".join(f"{d.name} on 127.0.0.1:{d.port}" for d in cluster.daemons.values())
         self.view.step(f"start three mdclusterd: {ports}")
@@ -91,7 +91,7 @@ class Story:
         )
 
     def create(self) -> Clients:
-        """A RAID1 over two images with different contents, so that the resync has to work."""
+        """Create a RAID1 on two images with different contents, so that the resync must copy."""
         images = [self._image("disk1"), self._image("disk2")]
         node = self.cluster.other_than(self.cluster.writer())
         words = ("--create", ARRAY, "--level=1", "--raid-devices=2", *map(str, images))
@@ -108,7 +108,7 @@ class Story:
         return clients
 
     def kill_in_mid_resync(self, load: Workload) -> None:
-        """kill -9 of the writer; another one goes on where it was; the dead one comes back."""
+        """Kill the writer, check that its successor resumes the resync, and restart the node."""
         cluster, feed = self.cluster, self.cluster.feed
         writer = cluster.writer()
         self.view.step("NBD clients on all nodes write and verify blocks while the resync runs")
@@ -135,7 +135,7 @@ class Story:
         self._check_copied_once(successor, copied, reached.at_s)
 
     def _check_resumed(self, old: Daemon, new: Daemon, copied: int, since_s: float) -> None:
-        """Where the successor goes on: one window before the end of its first one."""
+        """Check that the successor was elected in time and left no gap in the resync."""
         first = self.cluster.feed.wait(
             lambda h: _moved(h) and h.node == new.name,
             f"{new.name} resumes the resync",
@@ -158,7 +158,7 @@ class Story:
         )
 
     def _check_copied_once(self, new: Daemon, copied: int, since_s: float) -> None:
-        """Add up the windows of the successor, in whatever passes it took."""
+        """Check that the successor finished the resync and copied at most two windows again."""
         moved = self.cluster.feed.heard(
             lambda h: h.kind == "sync_moved" and h.node == new.name, since_s
         )
@@ -177,7 +177,7 @@ class Story:
         self.view.note(f"{daemon.name} has rejoined and runs the array")
 
     def replace_member(self, load: Workload) -> None:
-        """The member that the resync read from goes; a third image takes its place."""
+        """Fail and remove the member that the resync read from, and add a third image instead."""
         disk1, new = self._disk("disk1"), self._image("disk3")
         cluster = self.cluster
         node = cluster.other_than(cluster.writer())
@@ -195,7 +195,7 @@ class Story:
         self.view.note("recovered: disk2 and disk3 are in sync")
 
     def verify(self, clients: Clients) -> None:
-        """What was acknowledged is what every node reads."""
+        """Check that every node reads all acknowledged writes."""
         self.view.step("read every block on every node")
         count = clients.verify()
         self.figures.verified = clients.reads + count
@@ -205,7 +205,7 @@ class Story:
         )
 
     def stop(self) -> None:
-        """The array, then the daemons, the writer last: no exit code but 0."""
+        """Stop the array and then the daemons, the writer last. Each must exit with code 0."""
         cluster = self.cluster
         self._mdadm_like(cluster.writer(), "--stop", ARRAY)
         writer = cluster.writer()
@@ -216,7 +216,7 @@ class Story:
             check(code == 0, f"{daemon.name} ended with exit code {code}\n{daemon.log()}")
 
     def compare(self, clients: Clients, uuid: str) -> None:
-        """The members as they lie there, and what mdadm says about one of them."""
+        """Compare the member images with each other, and check that mdadm can examine them."""
         self.view.step("compare the member images byte for byte")
         legs = [self._disk("disk2"), self._disk("disk3")]
         size = compare_legs(legs, clients.blocks)
@@ -272,7 +272,7 @@ class Story:
     # --- helpers -------------------------------------------------------------------------
 
     def _mdadm_like(self, node: Daemon, *words: str) -> None:
-        """Announce a command as typed, carry it out, show its answer."""
+        """Show an `mdcadm` command with short paths, run it, and show its output."""
         typed = " ".join(word.rpartition("/")[2] if "/" in word else word for word in words)
         self.view.step(f"on {node.name}: mdcadm {typed}")
         for line in self.cluster.mdcadm(node, *words).splitlines():
@@ -288,7 +288,7 @@ class Story:
 
 
 def _moment(line: dict[str, Any]) -> float:
-    """When a line was logged, in seconds since the epoch."""
+    """Return the time of a log line, in seconds since the epoch."""
     return datetime.fromisoformat(line["time"]).timestamp()
 
 
@@ -297,9 +297,9 @@ def _moved(happening: Happening) -> bool:
 
 
 def windows_copied(ends: list[int]) -> int:
-    """How many sectors at most were copied in windows that ended there, one after the other.
+    """Return an upper bound on the sectors copied by successive windows that ended at `ends`.
 
-    A step of more than a window left out what was clean; a step back began another pass.
+    A step of more than a window skipped clean chunks. A step backwards began another resync.
     """
     befores = [ends[0] - WINDOW_SECTORS, *ends]
     steps = [end - before for before, end in zip(befores, ends, strict=False)]
@@ -315,6 +315,6 @@ def _mib(sectors: int) -> str:
 
 
 def _pairs(text: str) -> list[tuple[str, str]]:
-    """`key : value` lines."""
+    """Parse lines of the form "key : value"."""
     split = (line.partition(" : ") for line in text.splitlines())
     return [(key.strip(), value.strip()) for key, _, value in split if value]

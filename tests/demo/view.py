@@ -1,7 +1,7 @@
-"""How the demo is shown: lines that stay, and on a terminal a live picture below them.
+"""The demo's output: a log of its steps and, on a terminal, a live status panel below the log.
 
-`Lines` is for pipes, CI and NO_COLOR. `Screen` prints the same lines and keeps below them what the
-daemons say of themselves: nodes, members, progress, the last events.
+`Lines` is for pipes, CI and NO_COLOR. `Screen` prints the same lines and adds the panel, which
+shows the nodes, the members, the sync progress and the last events.
 """
 
 import os
@@ -48,11 +48,11 @@ _WORDS: Final = {
     "writer_lost": "no writer: {node} is silent",
     "writer_stood_down": "steps down: {why}",
 }
-"""Events in words; others are shown as kind and facts."""
+"""The message template for each kind of event. Other events are shown with their raw fields."""
 
 
 class Lines:
-    """A line a step with the time since the start, notes below it."""
+    """Plain output: one line per step with the elapsed time, and the step's notes below it."""
 
     def __init__(self) -> None:
         self._began_s = time.monotonic()
@@ -66,25 +66,25 @@ class Lines:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Leave the terminal as it was."""
+        """Do nothing, because plain output does not change the terminal's mode."""
 
     def watch(self, cluster: DemoCluster, clients: Clients | None) -> None:
-        """From now on this is what goes on."""
+        """Select the cluster and clients for the status panel, which only `Screen` has."""
 
     def step(self, text: str) -> None:
-        """Something begins."""
+        """Announce the start of a step."""
         self._line(f"{self.elapsed} s  {text}")
 
     def note(self, text: str) -> None:
-        """What came of it."""
+        """Print a result of the current step."""
         self._line(f"{'':10}{text}")
 
     def failed(self, text: str) -> None:
-        """The end, if it is no good one."""
+        """Print why the demo failed."""
         self._line(f"{self.elapsed} s  FAILED: {text}")
 
     def table(self, rows: Sequence[tuple[str, str]]) -> None:
-        """The end, if it is a good one."""
+        """Print the summary table after all checks have passed."""
         self._line(f"{self.elapsed} s  all checks passed")
         width = max(len(what) for what, _ in rows)
         for what, how_much in rows:
@@ -103,7 +103,7 @@ View = Lines
 
 @dataclass(slots=True)
 class Seen:
-    """What a look at the daemons gave; a node that does not answer has no status."""
+    """The result of one poll of the daemons. A node that did not answer has no status."""
 
     statuses: dict[str, ClusterStatus] = field(default_factory=dict)
     array: MdstatArray | None = None
@@ -111,7 +111,7 @@ class Seen:
 
 
 class Screen(Lines):
-    """The lines scroll by; the picture stays below them until the end."""
+    """Terminal output: the lines scroll, and a live status panel stays below them."""
 
     def __init__(self, console: Console) -> None:
         super().__init__()
@@ -168,7 +168,7 @@ class Screen(Lines):
         self._console.print(table)
 
     def _end(self) -> None:
-        """No picture any more; there is nothing to look at."""
+        """Stop polling the daemons and remove the status panel."""
         self._over.set()
         self._cluster = None
         self._live.stop()
@@ -176,14 +176,12 @@ class Screen(Lines):
     def _print(self, *parts: str | tuple[str, str]) -> None:
         self._console.print(Text.assemble(*parts))
 
-    # --- looking -------------------------------------------------------------------------
-
     def _look_on(self) -> None:
         while not self._over.wait(LOOK_S):
             if (cluster := self._cluster) is not None:
                 self._seen = _look(cluster, self._seen)
 
-    # --- the picture ---------------------------------------------------------------------
+    # --- the status panel ----------------------------------------------------------------
 
     def _picture(self) -> Group:
         cluster, seen = self._cluster, self._seen
@@ -201,19 +199,19 @@ class Screen(Lines):
 
 
 def make_view() -> Lines:
-    """A screen on a terminal, else lines."""
+    """Return a `Screen` on a colour terminal, and plain `Lines` otherwise."""
     if sys.stdout.isatty() and "NO_COLOR" not in os.environ and os.environ.get("TERM") != "dumb":
         return Screen(Console(file=sys.stdout, highlight=False))
     return Lines()
 
 
 def _look(cluster: DemoCluster, before: Seen) -> Seen:
-    """Ask every daemon for itself, and one of them for the array."""
+    """Poll every daemon for its status. The array's state comes from the writer if it answers."""
     seen = Seen(names=dict(before.names))
     for daemon in cluster.daemons.values():
         try:
             _ask(daemon, seen)
-        except ControlError:  # it does not run
+        except ControlError:  # The daemon is not running.
             continue
     return seen
 
@@ -250,7 +248,7 @@ def _nodes(cluster: DemoCluster, seen: Seen) -> Table:
 
 
 def _array(array: MdstatArray) -> Table:
-    """Members with their states, and the bar of a pass beside."""
+    """Render the members with their states, and the progress bar of a running sync."""
     grid = Table.grid(padding=(0, 3, 0, 0))
     colours = {"in_sync": "green", "faulty": "red"}
     members = Text("  ").join(
@@ -289,18 +287,18 @@ def _event(happening: Happening, names: dict[str, str]) -> Text:
 
 
 def words(happening: Happening, names: dict[str, str]) -> str:
-    """An event for people; nodes by their names where they are known."""
+    """Describe an event in words, replacing the UUIDs that `names` knows by their names."""
     facts = {
         key: names.get(value, value) if isinstance(value, str) else value
         for key, value in happening.facts.items()
     }
-    if facts.get("name"):  # told along, for nodes that are new
+    if facts.get("name"):  # The event includes the name of a node that may be new.
         facts["node"] = facts.pop("name")
     form = _WORDS.get(happening.kind)
     if form is not None:
         try:
             return form.format(**facts)
-        except KeyError:  # an event of another version
+        except KeyError:  # Another version of the daemon may send other fields.
             pass
     told = ", ".join(f"{key} {value}" for key, value in facts.items())
     return f"{happening.kind.replace('_', ' ')}: {told}"

@@ -1,8 +1,7 @@
-"""The demo's clients: writers and readers on every node, and a look at the members themselves.
+"""The demo's NBD clients, which write and read on every node, and checks of the member images.
 
-The clients are those of :mod:`tests.cluster.workload`: each 4 KiB block says who wrote it and as
-which version, and readers on all nodes take nothing older than what was acknowledged. They go
-through the NBD sockets of the arrays, as any NBD client would.
+The clients come from `tests.cluster.workload`. Each 4 KiB block records its author and version.
+A read on any node fails the demo if it returns a version older than the last acknowledged write.
 """
 
 import time
@@ -23,24 +22,24 @@ SCAN_SECTORS: Final = 16 * 2048
 
 @dataclass(slots=True)
 class DemoTally(Tally):
-    """Also keeps how long the slowest write took: it is one that was held."""
+    """A `Tally` that also records the slowest write, to show how long writes were suspended."""
 
     longest_write_ms: int = 0
 
     def took(self, began_s: float, what: str) -> None:
-        Tally.took(self, began_s, what)  # super() does not find a class with slots
+        Tally.took(self, began_s, what)  # `super()` fails in a dataclass with slots.
         if what.startswith("write"):
             ms = int((time.monotonic() - began_s) * 1000)
             self.longest_write_ms = max(self.longest_write_ms, ms)
 
 
 class Clients:
-    """Writers and readers on every node, and what came of their work.
+    """The writing and reading clients on every node, and their statistics.
 
-    Two sets of blocks: `ahead`, in the upper half of the array, and `behind`, in the lower half.
-    While a resync that is to be interrupted goes through the lower half, only those ahead are
-    written: what bitmaps say is then to be copied anyway, and all that is copied behind is
-    copied twice, and can be counted.
+    The blocks in `ahead` lie in the upper half of the array, and those in `behind` in the lower
+    half. Only `ahead` is written while the resync that will be interrupted is in the lower half.
+    The bitmaps then mark only chunks that must be copied anyway, so everything that is copied
+    again in the lower half is repeated work and can be counted.
     """
 
     def __init__(self, sockets: dict[str, Path], size_sectors: int) -> None:
@@ -52,39 +51,38 @@ class Clients:
         self._tallies: list[DemoTally] = []
 
     def load(self, blocks: list[Block]) -> Workload:
-        """To be entered: clients work until it is left, and what they found wrong is raised."""
+        """Return a context manager that runs clients on these blocks, and raises their errors."""
         tally = DemoTally()
         self._tallies.append(tally)
         return Workload(self._sockets, blocks, writers=WRITERS_PER_NODE, tally=tally)
 
     def verify(self) -> int:
-        """Read every block on every node; returns how many reads that were."""
+        """Verify every block on every node, and return the number of reads."""
         verify_everywhere(self._sockets, self.blocks)
         return len(self.blocks) * len(self._sockets)
 
     @property
     def writes(self) -> int:
-        """Acknowledged."""
+        """The number of acknowledged writes."""
         return sum(tally.writes for tally in self._tallies)
 
     @property
     def reads(self) -> int:
-        """Each found to be what it had to be."""
+        """The number of reads that returned the expected data."""
         return sum(tally.reads for tally in self._tallies)
 
     @property
     def in_doubt(self) -> int:
-        """Writes whose answer never came."""
+        """The number of writes that were never answered."""
         return sum(tally.in_doubt for tally in self._tallies)
 
     @property
     def longest_write_ms(self) -> int:
-        """How long the write took that was held longest."""
         return max((tally.longest_write_ms for tally in self._tallies), default=0)
 
 
 def compare_legs(images: Iterable[Path], blocks: Iterable[Block]) -> int:
-    """Byte for byte, and every acknowledged block on each; returns the bytes of one leg."""
+    """Check that the images are equal and hold every acknowledged block. Return their data size."""
     legs = list(images)
     found = differences(legs)
     check(not found, f"the members differ in {len(found)} blocks: {'; '.join(found[:3])}")
@@ -94,10 +92,10 @@ def compare_legs(images: Iterable[Path], blocks: Iterable[Block]) -> int:
 
 
 def copied_up_to(source: Path, target: Path, from_sectors: int) -> int:
-    """Where on the target the copy of the source ends, in sectors of the array.
+    """Return the array sector at which the resync's copy ends, searching from `from_sectors`.
 
-    Read from the target itself, past everybody: `fill_with_noise` made the two differ in every
-    block, so a block of the source's noise was copied. Looked for from the given position on.
+    This reads the target image directly. `fill_with_noise` made the images differ in every block,
+    so a block that holds the source's noise must have been copied.
     """
     offset = superblock(target).data_offset_sectors
     with target.open("rb") as file:

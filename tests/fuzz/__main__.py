@@ -1,4 +1,4 @@
-"""`python -m tests.fuzz [--seconds N] [TARGET ...]`: each target in turn, in its own process."""
+"""Fuzz the given parsers one after another, each in its own process."""
 
 import argparse
 import re
@@ -13,7 +13,7 @@ INPUT_TIMEOUT_S = 20
 
 
 def fuzz(name, seconds, base):
-    """Whether the target survived. Its corpus stays under `base` for the next run."""
+    """Fuzz one target and return True if it passed. Its corpus stays in `base` for the next run."""
     folder = base / name
     corpus, log = folder / "corpus", folder / "log"
     corpus.mkdir(parents=True, exist_ok=True)
@@ -26,7 +26,7 @@ def fuzz(name, seconds, base):
         f"-timeout={INPUT_TIMEOUT_S}",
         f"-artifact_prefix={folder}/",
     ]
-    # libFuzzer samples the RSS once a second; the address space limit stops a single huge request.
+    # libFuzzer samples the RSS only once a second, so `prlimit` must stop a single huge allocation.
     limit = ["prlimit", f"--as={4 * MEMORY_MAX_MIB << 20}"]
     print(f"{name:14}", end="", flush=True)
     with log.open("w") as file:

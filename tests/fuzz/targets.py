@@ -1,6 +1,6 @@
-"""The parsers under test, with valid seeds. Each may raise only its own error.
+"""The fuzzed parsers and their valid seed inputs. Each parser may raise only its own error type.
 
-Checksums are recomputed, or no mutation would get past them.
+The targets recompute checksums, because otherwise no mutated input would get past them.
 """
 
 import dataclasses
@@ -43,7 +43,7 @@ class Target(typing.NamedTuple):
 
 
 def example(hint, choice=0):
-    """A value of this type; `choice` picks among alternatives."""
+    """Return a value of the type `hint`. `choice` selects among union members and enum values."""
     while isinstance(hint, typing.NewType):
         hint = hint.__supertype__
     origin, parts = typing.get_origin(hint), typing.get_args(hint)
@@ -75,7 +75,7 @@ def parse_hello(data):
     if isinstance(found, hello.Greeting):
         assert hello.hello_frame(found) == data
     else:
-        assert found.text.isprintable()  # it is logged
+        assert found.text.isprintable()  # The text of a refusal goes into the log.
         hello.refuse_frame(found)
 
 
@@ -95,7 +95,7 @@ def control_seeds():
 
 
 def parse_journal(data):
-    """As a whole file, as the tail of a valid one, and as the payload of its next frame."""
+    """Parse the data as a whole journal, as the tail of a valid journal, and as a frame payload."""
     start = store.HEAD + b"".join(store._frame(n, EMPTY_BATCH) for n in (1, 2))
     for file in (data, start + data):
         with suppress(store.StoreError):
@@ -125,7 +125,7 @@ def superblock_seeds():
 
 
 def parse_area(data):
-    """A ring record or a header, by its magic."""
+    """Parse the data as a ring record if it has that magic, and otherwise as an area header."""
     if data.startswith(rings.RECORD_MAGIC):
         raw = data.ljust(layout.RECORD_BYTES, b"\0")[: layout.RECORD_BYTES]
         at = rings._RECORD_DIGEST_AT

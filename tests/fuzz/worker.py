@@ -1,4 +1,4 @@
-"""`python -m tests.fuzz.worker TARGET [libFuzzer flags] CORPUS|INPUT`."""
+"""One fuzzing process: `python -m tests.fuzz.worker TARGET [libFuzzer flags] CORPUS|INPUT`."""
 
 import sys
 

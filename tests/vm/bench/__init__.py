@@ -1,6 +1,6 @@
-"""The figures of real kernels in guests: `python -m tests.vm.bench`. Printed, never asserted.
+"""Benchmarks with real daemons and the kernel's md in guests: `python -m tests.vm.bench`.
 
-Real daemons over the kernel's md; what is compared is measured side by side, in the same guests,
-one after the other. Each family of figures has a module: `measure` yields one round after the
-other, as plain numbers; `table` makes the lines of the table of them, and does no I/O.
+Results are printed, never asserted. Alternatives are measured back to back in the same guests.
+Each family of benchmarks has a module with two functions. `measure` yields the numbers of one
+round at a time, and `table` turns the rounds into table rows without doing any I/O.
 """

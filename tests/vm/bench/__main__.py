@@ -1,4 +1,4 @@
-"""`python -m tests.vm.bench [--kernel 6.12] [--figure NAME ...] [--rounds 5] [--json]`."""
+"""Run the benchmarks in virtual machines and print their results as a table."""
 
 import argparse
 import platform
@@ -30,7 +30,7 @@ Failures = list[str]
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """Figures that are measured together, in a lab of their own."""
+    """A group of benchmarks that are measured together in their own lab."""
 
     measure: Callable[[Run], Iterator[Round]]
     table: Callable[[Sequence[Round]], list[Figure]]
@@ -52,16 +52,16 @@ FAMILIES = {
     "idle": Family(idle.measure, idle.table),
     "arrays": Family(arrays.measure, arrays.table),
 }
-"""In the order of the table."""
+"""All benchmark families, in the order in which they are printed."""
 NAMES = ", ".join([*compare.FIGURES, *FAMILIES])
 
 
 class TimeLimitError(Exception):
-    """The whole run has taken too long."""
+    """The run has exceeded --limit-min."""
 
 
 def main() -> int:
-    """Measure, print, leave nothing behind. 1: a family could not be measured to its end."""
+    """Measure and print the results. Return 1 if any family could not finish its rounds."""
     options = _parse()
     failures: Failures = []
     if options.from_:
@@ -96,20 +96,20 @@ def _measured(options: argparse.Namespace, failures: Failures) -> Document:
 
 
 def chosen(begins: Sequence[str]) -> list[str]:
-    """The families that begin with any of these, in the order of the table; all for none."""
+    """Return the families whose names start with any prefix in `begins`, or all if it is empty."""
     if begins and compared(begins):
         begins = [*begins, "compare"]
     return [name for name in FAMILIES if not begins or name.startswith(tuple(begins))]
 
 
 def compared(begins: Sequence[str]) -> list[str]:
-    """The selected figures of the family `compare`."""
+    """Return the benchmarks of the family `compare` that the prefixes in `begins` select."""
     whole = not begins or "compare".startswith(tuple(begins))
     return [name for name in compare.FIGURES if whole or name.startswith(tuple(begins))]
 
 
 def _family(name: str, run: Run, wanted: int, failures: Failures) -> list[Round]:
-    """Its rounds; fewer if it fails: then why is noted, and the other families go on."""
+    """Return a family's rounds. After an error, add to `failures` and return the rounds so far."""
     found: list[Round] = []
     source = FAMILIES[name].measure(run)
     _progress(f"{name}: guests boot")
@@ -120,16 +120,16 @@ def _family(name: str, run: Run, wanted: int, failures: Failures) -> list[Round]
     except TimeLimitError as error:
         failures.append(f"{name}: round {len(found) + 1}: {error}")
         raise
-    except Exception as error:  # noqa: BLE001 - whatever it is, the others are measured
+    except Exception as error:  # noqa: BLE001 - no error may stop the other families
         failures.append(f"{name}: round {len(found) + 1}: {type(error).__name__}: {error}")
     finally:
-        source.close()  # type: ignore[attr-defined]  # a generator: its lab is torn down
+        source.close()  # type: ignore[attr-defined]  # Closing the generator closes its lab.
     return found
 
 
 @contextmanager
 def _time_limit(limit_s: float) -> Iterator[None]:
-    """TimeLimitError in the main thread when it is over."""
+    """Raise `TimeLimitError` in the main thread if the block runs longer than `limit_s`."""
 
     def over(_: int, frame: FrameType | None) -> None:
         raise TimeLimitError(f"not done within {limit_s / 60:.0f} min (--limit-min)")
@@ -157,7 +157,7 @@ def _print(document: Document, *, as_json: bool) -> None:
 
 
 def _progress(text: str) -> None:
-    """On one line of a terminal; a line each elsewhere: a run takes long."""
+    """Show progress in one updating line on a terminal, and as timestamped lines in a log."""
     if sys.stderr.isatty():
         on_terminal(text)
     else:

@@ -1,6 +1,6 @@
-"""Many idle arrays on two guests: what they cost, and a change of the writer.
+"""Benchmark of many idle arrays on two guests: the writer's CPU use, and a failover.
 
-So many arrays allow no witness. The killed writer is therefore started again, for its vote.
+A witness cannot store this many arrays, so the killed writer is restarted to restore the quorum.
 """
 
 import time
@@ -17,12 +17,12 @@ COUNTS = (1, 16, 128)
 MEMBER_MIB = 16
 SETTLE_S = 10
 IDLE_S = 60
-"""Each array's superblocks are checked once in this time."""
+"""One period of the superblock refresh, so that the sample includes every array once."""
 LIMIT_S = 1800
 POLL_S = 10
-"""A status takes a guest half a second; frequent ones would leave no CPU for the takeover."""
+"""A status request takes a guest half a second. Frequent polls would starve the failover of CPU."""
 LOOK = "awk '{{print $14 + $15, $20}}' /proc/{pid}/stat; cut -d' ' -f1 /proc/uptime"
-"""Hundredths of a second on a processor, threads, seconds."""
+"""Prints a process's CPU time in 1/100 s, its thread count, and the guest's uptime in seconds."""
 
 
 def measure(run: Run) -> Iterator[Round]:
@@ -46,7 +46,7 @@ def _once(run: Run) -> Round:
 
 
 def _create(made: BenchCluster, number: int) -> None:
-    """Its members appear only now: each --create reads all devices that no array uses."""
+    """Create an array. Its members are made only now, as --create scans all unused devices."""
     sectors = MEMBER_MIB * 2048
     tables = ";".join(
         f"{disk}-{number},,,,0 {sectors} linear /dev/mapper/{disk} {number * sectors}"

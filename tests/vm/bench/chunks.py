@@ -1,4 +1,4 @@
-"""A follower that dies with dirty chunks, until they are clean, and how much is copied."""
+"""Benchmark of the resync after a follower dies with dirty chunks: duration and amount copied."""
 
 import random
 import time
@@ -61,7 +61,7 @@ def _once(made: BenchCluster, dead: str) -> Round:
 
 
 def _dirty_chunks(made: BenchCluster) -> int:
-    """In all slots together, as they stand on the disks."""
+    """Return the number of chunks that are dirty in any bitmap slot on the disks."""
     found = inspect_bitmaps.bitmaps(scan(str(made.image(disk)) for disk in MEMBERS))
     union = found.data[0]["union"]
     assert isinstance(union, dict)

@@ -1,4 +1,4 @@
-"""Clocks of guests beside the host's: CLOCK_MONOTONIC of each starts when its kernel does."""
+"""Conversion of a guest's CLOCK_MONOTONIC, which starts at its boot, to the host's."""
 
 import time
 from collections.abc import Iterable
@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from tests.vm.lab import Guest
 
 ASKED = 15
-"""Times that a guest is asked; the quickest answer bounds the error best."""
+"""How often a guest's clock is read. The fastest round trip gives the smallest error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The host's clock before and after the guest has read its own, in nanoseconds."""
+    """A reading of the guest's clock, and the host's clock just before and after it."""
 
     before_ns: int
     guest_ns: int
@@ -21,25 +21,25 @@ class Sample:
 
 @dataclass(frozen=True, slots=True)
 class GuestClock:
-    """ahead_ns: of the host's; wrong by error_ns at most (half of the quickest answer)."""
+    """How far a guest's clock is ahead of the host's, and the maximum error of that offset."""
 
     ahead_ns: int
     error_ns: int
 
     def on_host_ns(self, guest_ns: int) -> int:
-        """What the host's clock said when the guest's said this."""
+        """Convert a time on the guest's clock to the host's clock."""
         return guest_ns - self.ahead_ns
 
 
 def clock_of(samples: Iterable[Sample]) -> GuestClock:
-    """By the sample that took least; the guest read its clock somewhere in its middle."""
+    """Estimate the offset from the fastest sample. The error is at most half of its round trip."""
     best = min(samples, key=lambda one: one.after_ns - one.before_ns)
     middle_ns = (best.before_ns + best.after_ns) // 2
     return GuestClock(best.guest_ns - middle_ns, (best.after_ns - best.before_ns + 1) // 2)
 
 
 def compare(guest: Guest) -> GuestClock:
-    """Ask now: clocks of emulated machines drift."""
+    """Measure the guest's clock offset. Call this just before use, as emulated clocks drift."""
     return clock_of(_ask(guest) for _ in range(ASKED))
 
 

@@ -1,4 +1,4 @@
-"""A cluster of guests to measure: the shipped settings, and programs in guests."""
+"""A cluster of guests with default settings, and helpers that the benchmarks share."""
 
 import json
 import select
@@ -21,14 +21,14 @@ INSIDE = Path(__file__).parent / "inside"
 ARRAY = "data"
 MEMBERS = ("d1", "d2")
 ROOM_MIB = 32
-"""Of each disk beside the data: superblock, cluster area, bitmaps."""
+"""Space on each disk for the superblock, the cluster area and the bitmaps."""
 PROGRAM_S = 60.0
 SECTOR = 512
 
 
 @dataclass(frozen=True, slots=True)
 class Run:
-    """What was asked for."""
+    """The options of one benchmark run."""
 
     kernel: str
     figures: Sequence[str]
@@ -37,13 +37,13 @@ class Run:
 
 
 class BenchCluster(VmCluster):
-    """The shipped daemon, and the few words that measurements need."""
+    """A cluster that runs the unmodified `mdclusterd`, with helpers for measurements."""
 
     command = ("mdclusterd",)
     _contents = 0
 
     def make(self, size_mib: int, *, clean: bool, chunk_sectors: int | None = None) -> None:
-        """A raid1 over d1 and d2 that all guests run; unless clean, its resync has begun."""
+        """Create a RAID1 on d1 and d2 and wait until all guests run it. `clean` skips the sync."""
         self.request_array(size_mib, clean=clean, chunk_sectors=chunk_sectors)
         self.until_running(ARRAY, *self.daemons)
 
@@ -64,13 +64,13 @@ class BenchCluster(VmCluster):
         self.client(self.writer()).call(Verb.CREATE, args)
 
     def noise(self) -> None:
-        """No block of d1 is as in d2, nor as before."""
+        """Fill both disks with new data, so that every block of d1 differs from that of d2."""
         self._contents += 1
         for disk in MEMBERS:
             fill_with_noise(self.image(disk), self._contents)
 
     def release(self) -> None:
-        """The cluster has forgotten it; its resync, if any, is waited for."""
+        """Wait until the array is in sync, then remove it from the cluster with --release."""
         self.until_in_sync()
         args = ReleaseArgs(self.proposal(), ARRAY, force=True)
         self.client(self.writer()).call(Verb.RELEASE, args)
@@ -80,28 +80,28 @@ class BenchCluster(VmCluster):
         return [name for name in self.daemons if name != writer]
 
     def close_clients(self) -> None:
-        """Nobody is connected to a daemon."""
+        """Close all connections to the daemons' control sockets."""
         for client in self._clients.values():
             client.close()
 
-    # --- what the kernels say --------------------------------------------------------------
+    # --- values from the guests' kernels ---------------------------------------------------
 
     def held_bytes(self, name: str) -> int:
-        """In what range writes wait on this guest."""
+        """Return the size of the array's suspended range on this guest."""
         files = (f"/sys/block/md_{ARRAY}/md/suspend_{end}" for end in ("lo", "hi"))
         lo, hi = self.lab[name].run(f"cat {' '.join(files)}").lines
         return (int(hi) - int(lo)) * SECTOR
 
     def copied_bytes(self, name: str) -> int:
-        """What this guest has written to d2 alone since it was booted.
+        """Return how much more this guest has written to d2 than to d1 since it booted.
 
-        Metadata and applications' writes go to both members, what is copied comes from d1.
+        Metadata and application writes go to both members, but a resync writes only to d2.
         """
         one, other = (self._written_sectors(name, disk) for disk in MEMBERS)
         return (other - one) * SECTOR
 
     def _written_sectors(self, name: str, disk: str) -> int:
-        """Documentation/block/stat.rst."""
+        """Return the sectors written to this disk (field 7 in Documentation/block/stat.rst)."""
         path = self.lab[name].disks[disk].path
         stat = self.lab[name].run(f"cat /sys/dev/block/$(stat -L -c %Hr:%Lr {path})/stat")
         return int(stat.out.split()[6])
@@ -116,9 +116,9 @@ def cluster(
     throttle: str = "",
     watchdog_ms: int = 0,
 ) -> Iterator[BenchCluster]:
-    """Guests with daemons that share d1 and d2, full of noise, with room for such an array.
+    """Yield running daemons that share the disks d1 and d2, which fit an array of `size_mib`.
 
-    throttle: of the disks.
+    The disks have different contents. `throttle` is QEMU's throttling option for them.
     """
     disks = tuple(Disk(disk, size_mib + ROOM_MIB, throttle) for disk in MEMBERS)
     with Lab(nodes=nodes, disks=disks, kernel=run.kernel) as lab:
@@ -128,12 +128,12 @@ def cluster(
         yield made
 
 
-# --- what daemons tell -----------------------------------------------------------------------
+# --- events from the daemons -----------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """An event. at_s: when it had come to the host, by its CLOCK_MONOTONIC."""
+    """A daemon's event. `at_s` is its time of arrival on the host's CLOCK_MONOTONIC."""
 
     node: str
     kind: str
@@ -142,7 +142,7 @@ class Heard:
 
 
 class Ears:
-    """Events of these kinds on these guests, from enter to exit."""
+    """A context manager that subscribes to these kinds of events on these guests."""
 
     def __init__(self, made: BenchCluster, names: Iterable[str], *kinds: str) -> None:
         paths = {name: made.lab[name].tunnel(SOCKET_PATH) for name in names}
@@ -165,7 +165,7 @@ class Ears:
             client.close()
 
     def until(self, wanted: Callable[[Heard], bool], limit_s: float = LIMIT_S) -> Heard:
-        """The first that is as wanted, of all that was and will be heard."""
+        """Return the first event that satisfies `wanted`, waiting for new events if necessary."""
         end_s = time.monotonic() + limit_s
         looked_at = 0
         while True:
@@ -190,18 +190,18 @@ class Ears:
 
 
 def python(program: str, *words: str) -> list[str]:
-    """The command of a program of `inside/`."""
+    """Return the command line that runs a program from `inside/`."""
     return ["python", "-I", "-S", str(INSIDE / f"{program}.py"), *words]
 
 
 def ask(guest: Guest, program: str, *words: str) -> dict[str, Any]:
-    """Run it to its end; what its last line says."""
+    """Run a program from `inside/` and return its last line of output, parsed as JSON."""
     result = guest.run(python(program, *words), timeout_s=PROGRAM_S)
     return dict(json.loads(result.lines[-1]))
 
 
 class Watcher:
-    """`inside/watch.py` in a guest: armed when it was made."""
+    """A guest process that waits for a word in a sysfs attribute. It is ready once constructed."""
 
     def __init__(self, guest: Guest, attribute: str, word: str) -> None:
         self.guest = guest
@@ -210,7 +210,7 @@ class Watcher:
         self._line(0)
 
     def at_ns(self) -> int:
-        """When it was so, by the guest's clock; TooLongError if it does not become so in time."""
+        """Return when the word appeared, on the guest's clock, or raise `TooLongError`."""
         return int(self._line(1)["at_ns"])
 
     def _line(self, number: int) -> dict[str, Any]:

@@ -1,7 +1,7 @@
-"""The figures that compare mdcluster with plain md and md-cluster, measured in one lab.
+"""Benchmarks that compare mdcluster with plain md and md-cluster in one lab.
 
-In a round each stack takes one turn; the next round reverses the order. A round's keys are
-`STACK/NAME`.
+Each round measures every stack once, and the next round reverses the order. The keys of a round
+have the form STACK/NAME.
 """
 
 import mmap
@@ -93,7 +93,7 @@ def _prepare(lab: Lab, size_mib: int) -> None:
 
 
 def _allocate(image: Path, size_mib: int) -> None:
-    """Write the start of a sparse image, or the first stack would pay for allocating it."""
+    """Allocate the start of a sparse image, so that the first stack measured is not slower."""
     with (
         open(os.open(image, os.O_WRONLY | os.O_DIRECT), "wb", buffering=0) as file,
         mmap.mmap(-1, BUFFER_MIB << 20) as buffer,

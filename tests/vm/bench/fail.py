@@ -1,7 +1,7 @@
-"""`--fail` on a follower, from the command's exec until the member is faulty in every guest.
+"""Benchmark of `--fail` on a follower, from its exec until the member is faulty in every guest.
 
-A watcher in each guest waits for md's notification of the member's `state`. The guests' clocks
-are compared with the host's just before.
+A watcher in each guest waits for md's notification on the member's `state` attribute. The offsets
+of the guests' clocks are measured just before the command.
 """
 
 from collections.abc import Sequence
@@ -22,10 +22,10 @@ FAILED = "/dev/mapper/d2"
 
 
 def measure(stack: Stack) -> dict[str, float]:
-    """Medians, as the first sample runs with cold caches."""
+    """Return the medians of several samples, because the first sample runs with cold caches."""
     samples = [_sample(stack) for _ in range(SAMPLES)]
     medians = {key: median(one[key] for one in samples) for key in samples[0]}
-    # mdadm sometimes loses a second after joining its DLM lockspace.
+    # Report the fastest sample too: mdadm sometimes loses a second after joining its DLM lockspace.
     return {**medians, "fastest_ms": min(one["faulty_ms"] for one in samples)}
 
 
@@ -46,7 +46,7 @@ def _sample(stack: Stack) -> dict[str, float]:
 
 
 def _watch(guest: Guest) -> Watcher:
-    """md's member is the disk itself or, with mdcluster, the error gate that holds the disk."""
+    """Watch the member's state. With mdcluster, md's member is the error gate above the disk."""
     disk = guest.run(f"basename $(readlink -f {FAILED})").out.strip()
     names = [disk, *guest.run(f"ls /sys/block/{disk}/holders").lines]
     states = " ".join(f"{SYSFS}/dev-{name}/state" for name in names)

@@ -1,4 +1,4 @@
-"""The cost of the error gates: fio in one guest, with and without them in turn."""
+"""Benchmark of the error gates' overhead: fio in one guest, alternately with and without them."""
 
 from collections.abc import Iterator, Sequence
 

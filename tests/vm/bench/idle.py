@@ -1,4 +1,4 @@
-"""What an idle daemon with one array costs in a guest, in turn with the last release's."""
+"""Benchmark of an idle daemon with one array, compared with the release `BASELINE`."""
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +21,7 @@ LOOK = (
     "awk '/^VmRSS/ {{print $2}}' /proc/{pid}/status; "
     "cat /sys/class/net/eth0/statistics/tx_bytes; awk '{{print $1}}' /proc/uptime"
 )
-"""Nanoseconds on a processor, KiB, bytes sent, seconds."""
+"""Prints a process's CPU time in ns and RSS in KiB, then the guest's bytes sent and uptime in s."""
 
 
 def measure(run: Run) -> Iterator[Round]:
@@ -44,7 +44,7 @@ def measure(run: Run) -> Iterator[Round]:
 
 
 def _start_anew(made: BenchCluster, pythons: Mapping[str, Sequence[str]]) -> None:
-    """Without the journals, which the older release cannot read."""
+    """Restart all daemons with empty state, as the older release cannot read the new journals."""
     made.close_clients()
     made.lab.each(lambda guest: made.stop(guest.name))
     made.lab.each(lambda guest: guest.run("rm -rf /var/lib/mdcluster/*"))

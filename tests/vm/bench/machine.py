@@ -1,4 +1,4 @@
-"""How much slower a guest's processor is: the same loops in a guest and on the host, in turn."""
+"""Benchmark of how much slower a guest's CPU is than the host's, using the same loops on both."""
 
 import json
 import subprocess

@@ -1,7 +1,7 @@
-"""The first resync of an array at full speed, beside an idle follower.
+"""Benchmark of an array's initial resync at full speed, with an idle follower.
 
 Every stack is timed by the kernel's log, from "resync of RAID array" to "resync done". The time
-that mdcluster's pass takes before and after that is shown separately.
+that mdcluster needs before and after that interval is shown separately.
 """
 
 import re
@@ -52,7 +52,7 @@ def _run_pass(stack: Mdcluster) -> dict[str, float]:
 
 
 def copy_span_s(log: str) -> tuple[float, float]:
-    """When md first started and last finished a resync, by the guest's wall clock."""
+    """Return when md first started and last finished a resync, on the guest's wall clock."""
     ((stamp, wall),) = re.findall(STAMP + r"wall clock (\S+)", log)
     began = re.findall(STAMP + "md: resync of RAID array", log)
     done = re.findall(STAMP + r"md: \S+: resync done", log)

@@ -1,4 +1,4 @@
-"""Rounds, and what is told of them: pure. A round is a flat dictionary of numbers and words."""
+"""Statistics and storage for benchmark rounds. A round maps names to measured values."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -13,17 +13,17 @@ Round = Mapping[str, Value]
 
 
 class RoundsError(Exception):
-    """Saved rounds cannot be read."""
+    """A file of saved rounds cannot be parsed."""
 
 
 def numbers(rounds: Sequence[Round], key: str) -> list[float]:
-    """What every round says of it; rounds that do not know it are left out."""
+    """Return the value of `key` in each round that has a number for it."""
     found = [one[key] for one in rounds if key in one]
     return [float(value) for value in found if isinstance(value, int | float)]
 
 
 def ratios(rounds: Sequence[Round], key: str, of: str) -> list[float]:
-    """Of two numbers of the same round, measured one after the other."""
+    """Return, for each round, the value of `key` divided by the value of `of`."""
     pairs = zip(numbers(rounds, key), numbers(rounds, of), strict=True)
     return [one / other for one, other in pairs]
 
@@ -37,24 +37,24 @@ def typical(
     sense: Literal["at_most", "at_least"] = "at_most",
     note: str = "",
 ) -> Figure:
-    """The median, with the least and the greatest beside it."""
+    """Return a table row with the median, and with the minimum and maximum in its note."""
     seen = f"{shown(min(values))} to {shown(max(values))}, n={len(values)}"
     words = "; ".join(word for word in (seen, note) if word)
     return Figure(part, what, median(values), unit, aim, sense, words)
 
 
 def shown(value: float) -> str:
-    """Three significant digits, or all before the point."""
+    """Format a value with three significant digits, or as an integer from 100 upwards."""
     return f"{value:.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """What a run has measured: saved by --json, printed again by --from."""
+    """The results of a run, which --json saves and --from prints again."""
 
     facts: dict[str, str]
     rounds: dict[str, list[Round]]
-    """By the name of the family."""
+    """The measured rounds, keyed by the name of their family."""
 
     def text(self, figures: Sequence[Figure]) -> str:
         lines = [asdict(figure) | {"verdict": figure.verdict} for figure in figures]
@@ -62,7 +62,7 @@ class Document:
 
 
 def parse(text: str) -> Document:
-    """What `Document.text` wrote; RoundsError for anything else."""
+    """Parse the output of `Document.text`. Raise `RoundsError` for any other input."""
     try:
         found: Any = json.loads(text)
         facts, rounds = dict(found["facts"]), dict(found["rounds"])
@@ -73,10 +73,7 @@ def parse(text: str) -> Document:
 
 
 def joined(documents: Sequence[Document]) -> Document:
-    """As if they had been one run: rounds one after the other; the facts that are the same in all.
-
-    What differs is named once for each.
-    """
+    """Merge the results of several runs. A fact that differs lists each of its values once."""
     facts: dict[str, str] = {}
     rounds: dict[str, list[Round]] = {}
     for document in documents:

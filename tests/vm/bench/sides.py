@@ -1,4 +1,4 @@
-"""Table lines that put the stacks side by side. A stack that was not measured gets no line."""
+"""Table rows that compare the stacks. A stack that was not measured gets no row."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""How long writes stall at the surviving site, for each way to lose the other one."""
+"""Benchmark of how long writes stall at the surviving site, for each way to lose the other site."""
 
 import itertools
 import random

@@ -33,7 +33,7 @@ class Stack(Protocol):
     def stop(self) -> None: ...
 
     def create(self, size_mib: int, *, clean: bool, speed_kib: int = 0) -> None:
-        """Create a RAID1. Unless it is clean, it resyncs at this speed (0: unlimited)."""
+        """Create a RAID1. Unless `clean` is set, it resyncs at `speed_kib` (0 means no limit)."""
 
     def wait_running(self) -> None: ...
 
@@ -105,13 +105,13 @@ class PlainMd:
         self._hosts = lab.guests[:1]
 
     def start(self) -> None:
-        """No daemons."""
+        """Do nothing, because plain md has no daemons."""
 
     def stop(self) -> None:
-        """No daemons."""
+        """Do nothing, because plain md has no daemons."""
 
     def create(self, size_mib: int, *, clean: bool, speed_kib: int = 0) -> None:
-        # Dirtied afterwards, so that the resync starts when every host has the array.
+        # Create the array clean and dirty it later, so the resync starts once all hosts run it.
         self._create(f"-l1 --size={size_mib}M --assume-clean")
         settle(self.lab)
         if not clean:
@@ -123,7 +123,7 @@ class PlainMd:
         self._hosts[0].run(f"mdadm --create {DEVICE} --run -n2 --bitmap=internal {options} {DISKS}")
 
     def wait_running(self) -> None:
-        """mdadm has waited."""
+        """Do nothing, because `mdadm --create` returns only when the array runs."""
 
     def destroy(self) -> None:
         for guest in reversed(self._hosts):
@@ -144,5 +144,5 @@ class ClusteredMd(PlainMd):
 
     def _create(self, options: str) -> None:
         md_cluster.create(self.lab, ARRAY, DISKS, options)
-        # Debian assembles arrays auto-read-only, and those do not report failures to other nodes.
+        # Debian assembles arrays auto-read-only, which hides their failures from other nodes.
         self._hosts[1].run(f"! grep -q read-only /proc/mdstat || mdadm --readwrite {DEVICE}")

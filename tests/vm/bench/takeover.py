@@ -1,7 +1,7 @@
-"""The writer's guest killed in a resync, until another one copies, and how much it copies again.
+"""Benchmark of a writer's power cut during a resync: the delay, and the amount copied twice.
 
-By agent: the survivors have the dead one switched off. By watchdog: they wait until its own
-watchdog must have reset it. Disks are slow, so that a resync at full speed lasts long enough.
+With a fence agent, the survivors power the dead node off. With a watchdog, they wait until it must
+have reset the node. The disks are throttled, so that a resync at full speed lasts long enough.
 """
 
 import random
@@ -26,14 +26,14 @@ STEPS = ("writer_changed", "node_evicted", "node_fenced", "sync_started", "sync_
 
 @dataclass(frozen=True, slots=True)
 class Fencing:
-    """watchdog_ms: 0 for the agent."""
+    """A fencing method. A `watchdog_ms` of 0 selects the fence agent."""
 
     name: str
     watchdog_ms: int = 0
 
     @property
     def waited_s(self) -> float:
-        """How long the settings have the survivors wait before the dead one counts as such."""
+        """The configured time that the survivors wait before the dead node counts as fenced."""
         spans = timing(watchdog_ms=self.watchdog_ms)
         return (spans.watchdog_fence_ms or max(spans.evict_ms, spans.fence_delay_ms)) / 1000
 
@@ -85,7 +85,7 @@ def _once(made: BenchCluster, dead: str) -> Round:
 
 
 def _alike_bytes(made: BenchCluster) -> int:
-    """What has been copied so far: all blocks were different before."""
+    """Return how much the resync has copied, given that all blocks differed before it began."""
     different = len(differences(made.image(disk) for disk in MEMBERS))
     return (SIZE_MIB << 20) - different * BLOCK_BYTES
 

@@ -1,4 +1,4 @@
-"""fio's 4 KiB random writes: IOPS on a healthy array, and a follower's stalls during a resync."""
+"""Benchmarks of 4 KiB random writes: IOPS on a healthy array, and stalls during a resync."""
 
 import json
 from collections.abc import Sequence
@@ -15,10 +15,10 @@ SPAN_MIB = 4 << 10
 DEPTHS = (1, 8)
 IOPS_AIM = 0.95
 STALL_MIB = {10: 384, 40: 1536}
-"""By resync speed in MB/s: an array size whose resync outlasts fio."""
+"""For each resync speed in MB/s, an array size whose resync lasts longer than the fio run."""
 STALL_AIM = 0.1
 FIO_LIMIT_S = 180.0
-"""For one command, which may run several jobs of 20 s in a row."""
+"""The timeout of one fio command, which may run several jobs of 20 s in a row."""
 FIO = (
     f"fio --output-format=json --filename={DEVICE} --allow_file_create=0 --rw=randwrite --bs=4k "
     "--direct=1 --ioengine=libaio --time_based --norandommap --thread --disk_util=0 "
@@ -32,7 +32,7 @@ def run_fio(guest: Guest, options: str) -> list[dict[str, Any]]:
 
 
 def measure_iops(stack: Stack) -> dict[str, float]:
-    """On the first guest: the writer's daemon uses more CPU than a follower's."""
+    """Measure on the first guest, because the writer's daemon uses more CPU than a follower's."""
     stack.create(ARRAY_MIB, clean=True)
     stack.wait_running()
     jobs = " ".join(f"--name=depth{depth} --iodepth={depth} --stonewall" for depth in DEPTHS)
@@ -51,7 +51,7 @@ def iops_table(rounds: Sequence[Round]) -> list[Figure]:
 
 def measure_stall(stack: Stack) -> dict[str, float]:
     first, follower = stack.lab.guests
-    follower.run("fio --version")  # loads its libraries before the resync starts
+    follower.run("fio --version")  # Load fio's libraries before the resync starts.
     found = {}
     for speed, size_mib in STALL_MIB.items():
         stack.create(size_mib, clean=False, speed_kib=speed * 10**6 // 1024)
@@ -69,7 +69,7 @@ def measure_stall(stack: Stack) -> dict[str, float]:
 
 
 def _read_mb(guest: Guest) -> tuple[float, float]:
-    """The guest's uptime, and how much it has read from the members."""
+    """Return the guest's uptime in seconds, and the MB that it has read from the members."""
     files = f"$(stat -L -c /sys/dev/block/%Hr:%Lr/stat {DISKS})"
     uptime, *stats = guest.run(f"cat /proc/uptime {files}").lines
     return float(uptime.split()[0]), sum(int(line.split()[2]) for line in stats) * 512 / 1e6
