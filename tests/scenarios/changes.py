@@ -1,4 +1,4 @@
-"""What a script may propose: `propose NODE ID VERB ...` -> a change of the model."""
+"""The changes that a scenario can request with `propose NODE ID VERB ...`."""
 
 from dataclasses import replace
 
@@ -13,15 +13,15 @@ CREATE_WORDS = ("clean", "small", "raid10")
 
 
 class Changes:
-    """The verbs of `propose`: the method `change_...` of each."""
+    """The verbs of `propose`. Each method `change_VERB` builds the change for one verb."""
 
     def _host(self, name: str) -> Host:
         raise NotImplementedError
 
     def change_create(self, array: str, *devices: str) -> m.Change:
-        """create r0 d1 d2 [clean] [small]: raid1 of 64 MiB, to be resynced unless `clean`.
+        """`create r0 d1 d2 [clean] [small] [raid10]` creates a RAID1 or RAID10 on 64 MiB disks.
 
-        `small`: it uses 32 MiB of the 64 that its members have.
+        `clean` skips the initial resync, and `small` uses only 32 MiB of each disk.
         """
         names = [d for d in devices if d not in CREATE_WORDS]
         members = tuple(new_member(d, role) for role, d in enumerate(names))
@@ -40,7 +40,7 @@ class Changes:
         )
 
     def change_adopt(self, array: str, *devices: str) -> m.Change:
-        """adopt r0 d1 d2 [events=1.8] [name=r1] [slots=8]: the plain, clean raid1 on them."""
+        """`adopt r0 d1 d2 [events=1.8] [name=r1] [slots=8]` adopts a clean, plain md RAID1."""
         names = [d for d in devices if "=" not in d]
         options = dict(d.split("=") for d in devices if "=" in d)
         term, _, seq = options.get("events", "0.20").partition(".")
@@ -58,7 +58,7 @@ class Changes:
         )
 
     def change_keep_half(self, array, *devices):
-        """keep-half r0 d1: these members, with the commit that the first of them holds."""
+        """`keep-half r0 d1` keeps this half of a fork, with the commit stored on its first disk."""
         entry = self.world.disks[devices[0]].entry
         half = half_of(entry.state, (entry.state.member(device) for device in devices))
         return m.AdoptArray(array, half, tuple(f"/dev/{d}" for d in devices), entry.stamp.events)
@@ -136,7 +136,7 @@ class Changes:
         return m.AddMember(m.ArrayId(array), member)
 
     def change_replace(self, array: str, device: str, by: str = "") -> m.Change:
-        """replace r0 d1 [d3]: by this spare, or by any."""
+        """`replace r0 d1 [d3]` replaces member d1 by the spare d3, or by any spare."""
         spare = m.DeviceId(by) if by else None
         return m.ReplaceMember(m.ArrayId(array), m.DeviceId(device), spare)
 
@@ -153,18 +153,18 @@ class Changes:
         return m.SetSnapshotReader(array, "snap", self._host(name).node, word == "on")
 
     def change_erase(self, array: str, device: str) -> m.Change:
-        """erase r0 d1: the disk, which says that it is, or was, this member."""
+        """`erase r0 d1` erases disk d1, whose superblock names it as a member of r0."""
         return m.EraseDevice(m.ArrayId(array), m.DeviceId(device), f"/dev/{device}")
 
     def change_give_up(self, array: str, *options: str) -> m.Change:
-        """give-up r0 [lost]: a stopped array whose last copy is to be erased, or is nowhere."""
+        """`give-up r0 [lost]` forgets a stopped array whose last copy is to be erased, or lost."""
         return m.ForgetArray(m.ArrayId(array), lost="lost" in options)
 
     def change_hand_over(self, target: str) -> m.Change:
         return m.HandOver(self._host(target).node)
 
     def change_admit(self, name: str) -> m.Change:
-        """admit c2: bind the line of this host to its new UUID."""
+        """`admit c2` binds the host's clusterips line to its new node UUID, c2."""
         return m.BindVoter(self._host(name).name, self._host(name).node, replace=True)
 
     def change_add_voter(self, line: str) -> m.Change:

@@ -1,4 +1,4 @@
-"""`pytest tests/scenarios --rewrite` writes what the scenarios print now into their files."""
+"""The pytest option --rewrite, which stores each scenario's actual output as its expectation."""
 
 import pytest
 

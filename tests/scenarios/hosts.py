@@ -1,7 +1,7 @@
-"""One host of a scenario: a core, its lane, its state directory, and a small md.
+"""One host of a scenario: a real core, with a model of its effect queue, state directory and md.
 
-Effects are carried out as :mod:`mdcluster.core.effects` promises; each kind of effect can be
-parked, so that a script says when, and how, it completes.
+Effects follow the contract in `mdcluster.core.effects`. A script can park any kind of slow effect,
+and then decides when the effect completes and whether it fails.
 """
 
 from collections import deque
@@ -47,14 +47,14 @@ AT_ONCE = (
 
 
 def life_of(node: NodeId, boot: int) -> Life:
-    """Boot ids are unique in the cluster, as the kernel's are."""
+    """Return a node's Nth incarnation. Its boot ID is unique in the cluster, like a kernel's."""
     return Life(node, f"{boot}@{node}")
 
 
 class Host(Md):
-    """`name` is the node's UUID as well; a second life has boot id 2, and so on.
+    """A host whose node UUID is initially its `name`. Its incarnations are numbered from 1.
 
-    outlives: md and the life go on without the daemon, as in a kernel; else they end with it.
+    If `outlives` is set, md and the incarnation survive the daemon, as with the kernel driver.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Host(Md):
         self._reset()
 
     def wipe(self) -> None:
-        """An empty state directory."""
+        """Empty the state directory."""
         self.promise = Promise(0, None)
         self.entries: dict[str, Entry] = {}
         self.projected: dict[str, Stamp] = {}
@@ -93,18 +93,18 @@ class Host(Md):
         self.lane_busy = False
         self.stalled = False
         self.failing = False
-        self.timed: fx.Effect | None = None  # the Persist whose deadline runs
+        self.timed: fx.Effect | None = None  # the stalled journal write whose deadline is running
         self.queues: dict[tuple[str, str], deque[fx.Effect]] = {}
         self.busy: set[tuple[str, str]] = set()
         self.parking: set[str] = set()
         self.parked: list[tuple[tuple[str, str], fx.Effect]] = []
         self.watchdog.closed()
-        self.problems: dict[str, str] = {}  # kind of effect -> what goes wrong with the next
+        self.problems: dict[str, str] = {}  # by effect class: the error of the next such effect
 
-    # --- life ----------------------------------------------------------------------------
+    # --- starting and stopping -----------------------------------------------------------
 
     def start(self) -> None:
-        """A new life, or a new daemon of one whose md runs on."""
+        """Start the daemon. It begins a new incarnation unless md has survived the last daemon."""
         inherited = self.inherit() if self.runs_md else ()
         if not self.runs_md:
             self.boots += 1
@@ -141,7 +141,7 @@ class Host(Md):
             self.event(ev.MemberFailed(array, device, "write error"))
 
     def kill(self) -> None:
-        """The process ends, and with it md if it lives there."""
+        """Kill the daemon. md stops too, unless `outlives` is set."""
         self.core, self.frozen = None, False
         self.world.host_down(self)
         self._reset()
@@ -149,7 +149,7 @@ class Host(Md):
             self.reset_md()
 
     def power_off(self) -> None:
-        """The whole host ends."""
+        """Stop both the daemon and md."""
         if self.core is not None:
             self.kill()
         self.reset_md()
@@ -174,7 +174,7 @@ class Host(Md):
             return
         self.take(self.core.step(event, self.world.now_ms))
 
-    # --- the lane ------------------------------------------------------------------------
+    # --- the effect queue ----------------------------------------------------------------
 
     def take(self, effects: list[fx.Effect]) -> None:
         for effect in effects:
@@ -227,7 +227,8 @@ class Host(Md):
         to = self.world.hosts.get(str(effect.to))
         start = to.starts if to is not None and to.outlives else None
         parcel = Parcel(self.life, effect.to, effect.message, start)
-        if effect.message != Vote(effect.message.term, False, "", (), ()):  # a voter's own receipt
+        # Do not log the empty vote that a voter sends to itself once its real vote is durable.
+        if effect.message != Vote(effect.message.term, False, "", (), ()):
             self.world.note(parcel.text)
         self.world.send(parcel)
 
@@ -245,7 +246,7 @@ class Host(Md):
             self._begin(effect)
 
     def _give_deadline(self, effect: fx.Effect) -> None:
-        """What is not durable by then counts as refused, as in mdcluster.runtime.lane."""
+        """Fail a stalled journal write at its deadline, as `mdcluster.runtime.lane` does."""
         deadline_ms = self.world.timing.write_deadline_ms
 
         def end() -> None:
@@ -307,7 +308,7 @@ class Host(Md):
             self._queue(effect)
 
     def _fence(self, effect: fx.Fence) -> None:
-        """The providers, in order: what is known, the agent, the watchdog."""
+        """Try the fence methods in order: known death, preemption, fence agent, watchdog."""
         life, heard_ms = effect.life, effect.heard_ms
         waits, stopped = [], False
         if life in self.world.fence_works:
@@ -364,11 +365,11 @@ class Host(Md):
 
         self.world.later(delay_ms, alive)
 
-    # --- effects that take time ------------------------------------------------------------
+    # --- slow effects ----------------------------------------------------------------------
 
     @staticmethod
     def _key(effect: Any) -> tuple[str, str]:
-        """What is carried out one after the other (as mdcluster.runtime.executor does)."""
+        """Return the effect's queue. Effects with equal keys run in order, as in the executor."""
         lanes = {"WriteSuperblocks": "meta", "HoldRange": "hold", "LimitSync": "sync"}
         kind = type(effect).__name__
         by_op = fx.WriteNonces | fx.EraseSuperblock | fx.PrepareDevices | fx.ProbeMember
@@ -386,7 +387,7 @@ class Host(Md):
         self._next(key)
 
     def _interrupt(self, array: ArrayId) -> None:
-        """What was to be copied before a StopSync is void."""
+        """End the array's parked `LimitSync` effects as interrupted, because the sync stops."""
         for item in [x for x in self.parked if isinstance(x[1], fx.LimitSync)]:
             if item[1].array == array:  # type: ignore[union-attr]
                 self.complete(item, "interrupted")

@@ -1,7 +1,7 @@
-"""The members and the md of one host: what each effect that takes time does, and its event.
+"""A model of one host's md and members, which carries out slow effects and returns their events.
 
-A small model: who runs what, what is held, which failed writes are held, bits, and how far a
-sync has copied. `problem` is what a script wants to go wrong ('' if nothing).
+It tracks running arrays, suspended ranges, blocked writes, bitmap bits and sync positions.
+A handler's `problem` argument is the error that the script injects, or "" for success.
 """
 
 from collections.abc import Callable
@@ -30,7 +30,7 @@ from tests.scenarios.world import Disk, Peer, World
 
 
 class Md(Peer):
-    """One method per effect: carried out at once, when its time has come."""
+    """The model of md. `CARRY_OUT` maps each slow effect to the method that completes it."""
 
     world: World
 
@@ -40,28 +40,28 @@ class Md(Peer):
         self.holds = {}
         self.holding_all = False
         self.blocked: dict[ArrayId, set[DeviceId]] = {}
-        self.dropped: dict[ArrayId, set[DeviceId]] = {}  # out of use until the array stops
-        self.room_sectors = 0  # on enlarged disks
-        self.torn: set[ArrayId] = set()  # their next stop is unclean
-        self.pending: set[ArrayId] = set()  # write-pending since a failure, until `active`
-        self.unseen: set[ArrayId] = set()  # arrays with a failed write md has not reported
+        self.dropped: dict[ArrayId, set[DeviceId]] = {}  # members unusable until the array stops
+        self.room_sectors = 0  # the member size that this host sees after disks were enlarged
+        self.torn: set[ArrayId] = set()  # arrays whose next stop is unclean
+        self.pending: set[ArrayId] = set()  # arrays in md's write-pending state after a failure
+        self.unseen: set[ArrayId] = set()  # arrays with a failed write that md has not reported
         self.syncing: dict[ArrayId, tuple[SyncKind, int]] = {}
         self.busy_arrays: set[ArrayId] = set()
         self.write_count: int | None = None
-        self.shut: dict[int, ArrayId] = {}  # read-only as prepared, by op
+        self.shut: dict[int, ArrayId] = {}  # by round ID: the array that it has made read-only
 
     def inherit(self) -> tuple[ArrayId, ...]:
-        """A new daemon takes over what runs: all of it held, nothing copied."""
+        """Suspend all writes and stop all syncs for a new daemon. Return the running arrays."""
         for array in self.md:
             self.holds[array] = (0, WHOLE_SECTORS)
         self.syncing.clear()
         return tuple(self.md)
 
     def still_blocked(self) -> list[tuple[ArrayId, DeviceId]]:
-        """Members that hold writes, which md tells a new daemon again."""
+        """Return the failed members that still block writes. md reports them to a new daemon."""
         return [(array, device) for array in self.md for device in self.blocked.get(array, ())]
 
-    # --- the members -----------------------------------------------------------------------
+    # --- effects on the members ------------------------------------------------------------
 
     def disk(self, device: DeviceId) -> Disk:
         return self.world.disks[device]
@@ -143,7 +143,7 @@ class Md(Peer):
         works = self.disk(effect.device).works_for(self.name)
         return ev.Probed(effect.op, problem or ("" if works else "I/O error"))
 
-    # --- md --------------------------------------------------------------------------------
+    # --- effects on md ---------------------------------------------------------------------
 
     def clean(self, array: ArrayId) -> bool:
         return not self.blocked.get(array) and array not in self.unseen
@@ -171,7 +171,7 @@ class Md(Peer):
         clean = self.clean(effect.array) and effect.array not in self.torn
         self.torn.discard(effect.array)
         self.dropped.pop(effect.array, None)
-        self.blocked.pop(effect.array, None)  # what was held has failed
+        self.blocked.pop(effect.array, None)  # Stopping the array fails its blocked writes.
         self.pending.discard(effect.array)
         self.unseen.discard(effect.array)
         return ev.ArrayLeft(effect.array, clean)
@@ -189,7 +189,7 @@ class Md(Peer):
         self.pending.discard(effect.array)
 
     def _hasten(self, effect: fx.Hasten, problem: str) -> None:
-        """Nothing hangs here but what the scenario holds."""
+        """Do nothing, because an `Apply` in this model hangs only if the script parks it."""
 
     def _hold(self, effect: fx.HoldRange, problem: str) -> ev.Event:
         lo, hi = effect.lo_sectors, effect.hi_sectors
@@ -201,7 +201,7 @@ class Md(Peer):
     def _pin(self, effect: fx.PinReads, problem: str) -> None:
         return
 
-    # --- bits and copying ------------------------------------------------------------------
+    # --- bitmaps and syncs -----------------------------------------------------------------
 
     def own_bits(self, array: ArrayId) -> set[int]:
         slot = self.md[array].slot_of(self.life)
@@ -244,7 +244,7 @@ class Md(Peer):
         short = problem == "short"
         if problem and not short:
             return ev.SyncReached(array, effect.serial, lo, 0, 0, lo, problem)
-        # md passes by what is clean; with a bitmap it takes no position: it starts at 0
+        # With a bitmap, md starts a resync at sector 0 and skips the clean chunks.
         dirty = {c for c in self.own_bits(array) if lo <= c * MIB < hi}
         by_bits = kind not in LOOKING and (kind is not SyncKind.RECOVER or dirty)
         by_bits = by_bits and self.md[array].writes_bitmap

@@ -1,4 +1,4 @@
-"""What a script may do to the world: links, disks, state directories, md, fencing."""
+"""Scenario commands that inject faults into links, disks, state directories, md and fencing."""
 
 from dataclasses import replace
 
@@ -25,7 +25,7 @@ from tests.scenarios.world import Disk, World
 
 
 class Nature:
-    """Commands, the method `do_...` of each; what goes wrong, and when it ends."""
+    """The commands that inject and end faults. Each method `do_NAME` is one command."""
 
     world: World
     hosts: dict[str, Host]
@@ -54,7 +54,7 @@ class Nature:
     # --- the network and the disks -----------------------------------------------------------
 
     def do_cut(self, a: str, b: str) -> None:
-        """cut a b: nothing passes between them (silently, as a cable that was pulled)."""
+        """`cut a b` silently drops all messages between a and b, like a pulled cable."""
         self.world.cuts |= {(a, b), (b, a)}
 
     def do_cut_one_way(self, a: str, b: str) -> None:
@@ -65,19 +65,19 @@ class Nature:
         self.world.meet(self._host(a), self._host(b))
 
     def do_hold_messages(self, kind: str, sender: str, to: str) -> None:
-        """hold-messages ApplyEntry a c: they are kept (`*`: any) until deliver or drop."""
+        """`hold-messages KIND a c` delays these messages until `deliver` or `drop`. `*` is any."""
         self._known_kind(kind)
         self.world.catch.append((kind, sender, to))
 
     def do_deliver(self) -> None:
-        """deliver: messages pass again, and what was kept arrives, in order."""
+        """`deliver` ends `hold-messages` and delivers the delayed messages in order."""
         self.world.catch = []
         kept, self.world.caught = self.world.caught, []
         for parcel in kept:
             self.world.later(1, lambda parcel=parcel: self.world.deliver(parcel))  # type: ignore[misc]
 
     def do_drop(self) -> None:
-        """drop: messages pass again, and what was kept is lost."""
+        """`drop` ends `hold-messages` and discards the delayed messages."""
         self.world.catch, self.world.caught = [], []
 
     def do_disks(self, *devices: str) -> None:
@@ -85,37 +85,37 @@ class Nature:
             self.world.disks[m.DeviceId(device)] = Disk()
 
     def do_plain_disks(self, *devices: str) -> None:
-        """plain-disks d1 d2: members of an array of stock mdadm."""
+        """`plain-disks d1 d2` adds disks that are members of a plain mdadm array."""
         for device in devices:
             self.world.disks[m.DeviceId(device)] = Disk(plain=True)
 
     def do_disk_fails(self, device: str, where: str) -> None:
-        """disk-fails d1 b: host b (`*`: any) gets errors from it."""
+        """`disk-fails d1 b` makes I/O to d1 fail on host b, or on all hosts for `*`."""
         self._disk(device).fails_for.add(where)
 
     def do_write_protect(self, device):
-        """write-protect d1: it answers superblock writes with an error."""
+        """`write-protect d1` makes superblock writes to d1 fail."""
         self._disk(device).write_protected = True
 
     def do_disk_works(self, device: str) -> None:
         self._disk(device).fails_for.clear()
 
     def do_wrong_path(self, device: str, where: str) -> None:
-        """wrong-path d3 c: on host c the path leads to another device."""
+        """`wrong-path d3 c` makes the path of d3 lead to another device on host c."""
         self._disk(device).wrong_at.add(where)
 
     def do_old_copy(self, device: str, stamp: str) -> None:
-        """old-copy d1 1.2: its superblock is that of this older stamp."""
+        """`old-copy d1 1.2` sets the superblock of d1 back to commit version 1.2."""
         term, _, seq = stamp.partition(".")
         self._disk(device).stamp = m.Stamp(int(term), int(seq))
 
     def _disk(self, device: str) -> Disk:
         return self.world.disks[m.DeviceId(device)]
 
-    # --- what md and the shell do ------------------------------------------------------------
+    # --- events from md and the daemon's I/O layers ------------------------------------------
 
     def do_member_fails(self, name: str, array: str, device: str) -> None:
-        """member-fails b r0 d1: a write of host b met an error on d1; it is held."""
+        """`member-fails b r0 d1` fails a write of host b on d1. md blocks that write."""
         host, a, d = self._live(name), m.ArrayId(array), m.DeviceId(device)
         host.blocked.setdefault(a, set()).add(d)
         host.pending.add(a)
@@ -123,21 +123,21 @@ class Nature:
         host.event(MemberFailed(a, d, "write error"))
 
     def do_member_dropped(self, name, array, device):
-        """member-dropped b r0 d1: the same, and md of host b never uses d1 again."""
+        """`member-dropped b r0 d1` is `member-fails`, but md on host b never uses d1 again."""
         self._live(name).dropped.setdefault(m.ArrayId(array), set()).add(m.DeviceId(device))
         self.do_member_fails(name, array, device)
 
     def do_torn_write(self, name, array):
-        """torn-write b r0: a failed write of host b has left the members different."""
+        """`torn-write b r0` means that a failed write of host b has left the members different."""
         self._live(name).torn.add(m.ArrayId(array))
 
     def do_member_rewritten(self, name: str, array: str, device: str) -> None:
-        """member-rewritten b r0 d1: md of host b has mended read errors of d1 by writing to it."""
+        """`member-rewritten b r0 d1` means that md on b has fixed read errors by rewriting d1."""
         event = MemberFailed(m.ArrayId(array), m.DeviceId(device), "read errors", m.Doubt.REWRITTEN)
         self._live(name).event(event)
 
     def do_member_missed(self, name: str, array: str, device: str) -> None:
-        """member-missed b r0 d1: md of host b sets d1 faulty by itself; a write went past it."""
+        """`member-missed b r0 d1` means that md on b has failed d1 itself and d1 missed a write."""
         host, a, d = self._live(name), m.ArrayId(array), m.DeviceId(device)
         host.blocked.setdefault(a, set()).add(d)
         host.pending.add(a)
@@ -145,7 +145,7 @@ class Nature:
         host.event(MemberFailed(a, d, "the kernel has set it faulty", m.Doubt.MISSED))
 
     def do_member_refuses(self, name, array, device):
-        """member-refuses b r0 d1: d1 answers on host b, but has refused one write; it is held."""
+        """`member-refuses b r0 d1` blocks a write of host b that d1 rejected although it works."""
         host, a, d = self._live(name), m.ArrayId(array), m.DeviceId(device)
         host.blocked.setdefault(a, set()).add(d)
         host.pending.add(a)
@@ -153,37 +153,37 @@ class Nature:
         host.event(MemberFailed(a, d, "no space", m.Doubt.REFUSED))
 
     def do_bad_sectors(self, name, array, mib, device=None):
-        """bad-sectors b r0 5 [d1]: host b reports the first 4 KiB of MiB 5 [where md failed d1]."""
+        """`bad-sectors b r0 5 [d1]` makes b report 4 KiB at MiB 5 as bad, and d1 as failed."""
         self._live(name).event(BadSectors(m.ArrayId(array), (_page(mib),), device))
 
     def do_unreadable(self, array, *mibs):
-        """unreadable r0 5 9: no member has the first 4 KiB of these MiB, and of no others."""
+        """`unreadable r0 5 9` makes exactly the first 4 KiB of these MiB bad on all members."""
         self.world.unreadable[m.ArrayId(array)] = tuple(map(_page, mibs))
 
     def do_disk_size(self, name, mib):
-        """disk-size b 64: host b sees room for so many MiB on each disk."""
+        """`disk-size b 64` makes host b see 64 MiB of room on each disk."""
         self._live(name).room_sectors = int(mib) * 2048
 
     def do_path_retry(self, ms: str) -> None:
-        """path-retry 5000: the members of all hosts have error gates, which retry this long."""
+        """`path-retry 5000` gives all hosts error gates that retry I/O for 5000 ms."""
         for name in self.hosts:
             self._live(name).core.commits.outages.retry_ms = int(ms)
 
     def do_member_unreachable(self, name: str, array: str, device: str) -> None:
-        """member-unreachable b r0 d1: the error gate of d1 on host b has retried long enough."""
+        """`member-unreachable b r0 d1` means that b's error gate for d1 has run out of retries."""
         a, d = m.ArrayId(array), m.DeviceId(device)
         self._live(name).event(MemberFailed(a, d, "no path", m.Doubt.UNREACHABLE))
 
     def do_unseen_failure(self, name: str, array: str) -> None:
-        """unseen-failure b r0: a failed write is held there, not yet reported by md."""
+        """`unseen-failure b r0` blocks a failed write on host b that md has not yet reported."""
         self._live(name).unseen.add(m.ArrayId(array))
 
     def do_dirty(self, name: str, array: str, *chunks: str) -> None:
-        """dirty b r0 3 7: host b was writing in these chunks of 1 MiB."""
+        """`dirty b r0 3 7` sets the bits of these 1 MiB chunks in host b's bitmap slot."""
         self._live(name).own_bits(m.ArrayId(array)).update(map(int, chunks))
 
     def do_differ(self, array: str, *chunks: str) -> None:
-        """differ r0 3 7: the members differ in these chunks of 1 MiB, and no bit says so."""
+        """`differ r0 3 7` makes the members differ in these 1 MiB chunks without setting bits."""
         self.world.differing.setdefault(m.ArrayId(array), set()).update(map(int, chunks))
 
     def do_open(self, name: str, array: str) -> None:
@@ -193,17 +193,17 @@ class Nature:
         self._live(name).busy_arrays.discard(m.ArrayId(array))
 
     def do_write_count(self, name: str, count: str) -> None:
-        """write-count b 0: what md reports from now on; unknown at first."""
+        """`write-count b 0` sets the write count that md reports on b. It is unknown at first."""
         self._live(name).write_count = int(count)
 
     def do_hold_effects(self, name: str, *kinds: str) -> None:
-        """hold-effects a LimitSync: such effects begin, and end by `complete` only."""
+        """`hold-effects a LimitSync` parks such effects until `complete` or `pass-effects`."""
         for kind in kinds:
             self._known_kind(kind)
             self._live(name).parking.add(kind)
 
     def do_complete(self, name: str, kind: str, *problem: str) -> None:
-        """complete a LimitSync [what goes wrong]: the oldest one that is held."""
+        """`complete a LimitSync [ERROR]` completes the oldest parked effect of that kind."""
         host = self._live(name)
         item = next((x for x in host.parked if type(x[1]).__name__ == kind), None)
         if item is None:
@@ -211,7 +211,7 @@ class Nature:
         host.complete(item, " ".join(problem))
 
     def do_pass_effects(self, name: str) -> None:
-        """pass-effects a: all that was held completes, and nothing is held any more."""
+        """`pass-effects a` completes all parked effects on host a and stops parking new ones."""
         host = self._live(name)
         host.parking.clear()
         for item in list(host.parked):
@@ -219,12 +219,12 @@ class Nature:
                 host.complete(item, "")
 
     def do_next_fails(self, name: str, kind: str, *problem: str) -> None:
-        """next-fails a LimitSync short: the next one goes wrong (`short`: copies too little)."""
+        """`next-fails a KIND ERROR` fails the next such effect. ERROR "short" copies too little."""
         self._known_kind(kind)
         self._live(name).problems[kind] = " ".join(problem)
 
     def do_persist_stalls(self, name: str) -> None:
-        """persist-stalls a: its disk does not answer; after write_deadline_ms that is a failure."""
+        """`persist-stalls a` makes a's journal writes hang. They fail after `write_deadline_ms`."""
         self._live(name).stalled = True
 
     def do_persist_resumes(self, name: str) -> None:
@@ -232,7 +232,7 @@ class Nature:
         self._live(name)._run_lane()
 
     def do_persist_fails(self, name: str, *why: str) -> None:
-        """persist-fails b no space left: nothing passes until persist-recovers."""
+        """`persist-fails b ERROR` makes b's journal writes fail until `persist-recovers`."""
         self._live(name).stalled = True
         self._live(name).persist_failed(" ".join(why))
 
@@ -241,7 +241,7 @@ class Nature:
         self._live(name).persist_recovered()
 
     def do_fence_confirms(self, name: str) -> None:
-        """fence-confirms a: the dead lives of host a have ended for certain."""
+        """`fence-confirms a` lets fencing confirm that all past incarnations of a have ended."""
         host = self._host(name)
         last = host.boots - 1 if host.runs_md else host.boots
         for boot in range(1, last + 1):
@@ -253,24 +253,24 @@ class Nature:
                     other.event(Fenced(life, "it has ended", heard_ms))
 
     def do_watchdogs(self, ms: str) -> None:
-        """watchdogs 2000: every host has one, with this timeout; before `cluster` or `start`."""
+        """`watchdogs 2000` gives all hosts a 2000 ms watchdog. Use it before any daemon starts."""
         self.world.timing = replace(self.world.timing, watchdog_ms=int(ms))
 
     def do_default_timings(self) -> None:
-        """The shipped timings instead of the short ones; before all other commands."""
+        """`default-timings` selects the shipped timings. It must be the script's first command."""
         self.world.timing = Timing()
 
     def do_degraded_wait(self, name: str, wait_ms: str) -> None:
         self._live(name).core.keeper.degraded_wait_ms = int(wait_ms)
 
     def do_timings(self, factor: str, *names: str) -> None:
-        """timings 4 a b: their files now have all timings four times as long, and are reloaded."""
+        """`timings 4 a b` reloads the settings of a and b with all timings four times as long."""
         values = {k: v * int(factor) for k, v in values_of(self.world.timing) if k.endswith("_ms")}
         for name in names:
             self._live(name).event(TimingChanged(replace(self.world.timing, **values)))
 
     def do_leases(self) -> None:
-        """The feature level and the lease that each node goes by."""
+        """`leases` prints the feature level and the lease times in force on each node."""
         for name, host in self.hosts.items():
             if host.core is not None:
                 level, t = host.core.ledger.cluster.level, host.core.env.timing
@@ -279,12 +279,12 @@ class Nature:
                 )
 
     def do_agent(self, name: str, what: str, run_ms: str = "0") -> None:
-        """agent c works (or fails): there is a fence agent that can switch host c off."""
+        """`agent c works|fails [MS]` sets whether the agent can power off c, and its run time."""
         self.world.agent_works[name] = what == "works"
         self.world.agent_run_ms[name] = int(run_ms)
 
     def do_auto_re_add(self, delay_ms: str) -> None:
-        """auto-re-add 1000: the running daemons have this policy, with this first delay."""
+        """`auto-re-add 1000` enables automatic re-adds on all daemons, first after 1000 ms."""
         for name in self.hosts:
             self._live(name).core.keeper.re_adder.delay_ms = int(delay_ms)
 
@@ -292,54 +292,54 @@ class Nature:
         self.world.disks[device].block_bytes = int(block_bytes)
 
     def do_overtaking(self):
-        """Writes may overtake their bitmap bits on every host, as with the kernel driver."""
+        """`overtaking` lets writes reach the disks before their bitmap bits, as in the kernel."""
         self.world.overtaking = True
 
     def do_no_repair(self, name):
-        """no-repair a: this running daemon has repair_after_crash switched off."""
+        """`no-repair a` switches off `repair_after_crash` in a's running daemon."""
         self._live(name).event(LimitsChanged(m.SyncLimits(repair_after_crash=False)))
 
     def do_cpu(self, name, demand):
-        """cpu a scarce|plenty: whether other programs are waiting for this host's CPUs."""
+        """`cpu a scarce|plenty` sets whether other programs are waiting for host a's CPUs."""
         self._live(name).event(LimitsChanged(m.SyncLimits(cpu_is_scarce=demand == "scarce")))
 
     def do_window_max(self, name: str, mib: str) -> None:
-        """window-max a 8: window_max_kib of this running daemon, in MiB."""
+        """`window-max a 8` sets the largest resync window of a's running daemon to 8 MiB."""
         self._live(name).event(LimitsChanged(m.SyncLimits(window_max_sectors=int(mib) * 2048)))
 
     def do_reservations(self, *names: str) -> None:
-        """reservations a b: these running daemons fence by reservations."""
+        """`reservations a b` makes these running daemons fence by persistent reservations."""
         for name in names:
             self._live(name).core.registers = True
 
     def do_must_preempt(self, at: str, name: str, *disks: str) -> None:
-        """must-preempt a c d2 then d1: for writer a to fence c by reservations, in this order."""
+        """`must-preempt a c d2 then d1` asserts that writer a would preempt c in these stages."""
         stages = to_preempt(self._live(at).core, self._host(name).life).stages
         found = " then ".join(" ".join(stage) for stage in stages)
         if found != " ".join(disks):
             raise ScenarioError(f"it must be preempted on {found}")
 
     def do_preempted(self, name: str, disk: str) -> None:
-        """preempted c d1: host c finds that a reservation locks it out."""
+        """`preempted c d1` makes host c notice that a reservation locks it out of d1."""
         self._live(name).event(Preempted(disk))
 
     def do_adopted_elsewhere(self, name, array, device):
-        """adopted-elsewhere b r0 d2: host b finds another cluster's header on d2."""
+        """`adopted-elsewhere b r0 d2` makes host b find another cluster's header on d2."""
         why = f"{device} belongs to another cluster"
         self._live(name).event(ArrayAdopted(m.ArrayId(array), why))
 
     def do_overwritten(self, name, array, *devices):
-        """overwritten b r0 d1 d2: host b finds foreign writes on these, and on no others."""
+        """`overwritten b r0 d1 d2` makes host b find foreign writes on exactly these members."""
         found = tuple((device, f"{device} was overwritten") for device in devices)
         self._live(name).event(MembersOverwritten(m.ArrayId(array), found))
 
     def do_continue_without(self, at, name):
-        """continue-without a b: node a is forced to go on alone, whatever the members show."""
+        """`continue-without a b` makes node a continue without b, without checking the members."""
         host = self._live(at)
         host.event(PeerWaived(self._host(name).node, host.core.ledger.term))
 
     def do_vouch(self, at: str, name: str) -> None:
-        """vouch b a: at node b an administrator vouches that a is dead."""
+        """`vouch b a` means that an administrator on node b manually confirms that a is fenced."""
         self._live(at).event(FenceAcked(self._host(name).node))
 
 

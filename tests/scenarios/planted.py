@@ -7,7 +7,7 @@ from tests.scenarios.script import ScenarioError
 
 
 def assert_caught(monkeypatch, bug):
-    """bug: the arguments of `monkeypatch.setattr`, then the name of the scenario."""
+    """Plant a bug and expect a failure. `bug` has the `setattr` arguments, then a scenario name."""
     *patch, scenario = bug
     monkeypatch.setattr(*patch)
     path = Path(__file__).with_name(f"{scenario}.txt")

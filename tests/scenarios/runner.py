@@ -1,7 +1,7 @@
-"""Runs one scenario: every command of its blocks, in order, against a fresh world.
+"""The scenario runner, which executes a script's commands in order against a fresh `World`.
 
-See README.md for the commands. A command is the method `do_...` of its name (`-` for `_`);
-conditions, for `expect` and `until`, are the methods `is_...`.
+README.md lists the commands. The command `some-name` is the method `do_some_name`. The conditions
+of `expect` and `until` are the methods `is_...`.
 """
 
 import inspect
@@ -34,7 +34,7 @@ ALWAYS = frozenset({"OpenGate", "ShutGate", "Answer", "Fence", "Reset", "Stopped
 
 
 class Runner(Nature, Changes, SiteCommands):
-    """The state of one run; `out` is what the present block has printed."""
+    """The state of one run of a scenario. `out` collects the output of the current block."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -48,10 +48,10 @@ class Runner(Nature, Changes, SiteCommands):
         self.line = 0
         self.asked: dict[str, m.Change] = {}
 
-    # --- running -------------------------------------------------------------------------
+    # --- running a script ----------------------------------------------------------------
 
     def run(self) -> str:
-        """The text of the file with what its commands print now."""
+        """Run the script, and return its text with the actual output in place of the expected."""
         blocks = parse(self.path)
         return render(blocks, [self._run_block(block) for block in blocks])
 
@@ -93,11 +93,11 @@ class Runner(Nature, Changes, SiteCommands):
     def _print(self, text: str) -> None:
         self.out.append(text)
 
-    # --- hosts ---------------------------------------------------------------------------
+    # --- starting and stopping hosts -----------------------------------------------------
 
     def do_nodes(self, *names: str) -> None:
-        """nodes a b c [s=spectator] [local-fault=leave] [serial-holds=yes] [md=kernel]: the lines
-        of clusterips; none runs yet. md=kernel: arrays, and lives, outlive their daemons."""
+        """`nodes a b c [s=spectator] [local-fault=leave] [serial-holds=yes] [md=kernel]` defines
+        the hosts without starting them. With `md=kernel`, arrays outlive their daemons."""
         policy, serial_holds, outlives = "fail", False, False
         lines: list[Line] = []
         for word in names:
@@ -109,7 +109,7 @@ class Runner(Nature, Changes, SiteCommands):
             elif name == "md":
                 outlives = option == "kernel"
             else:
-                # The first outranks the others, so that a script knows who is elected.
+                # The first node has the highest priority, so that a script knows who is elected.
                 lines.append(Line(name, option == "spectator", 100 if lines else 200))
         for index, line in enumerate(lines):
             host = Host(self.world, line.name, tuple(lines), policy, index + 1)
@@ -119,12 +119,12 @@ class Runner(Nature, Changes, SiteCommands):
             self.hosts[line.name] = self.world.hosts[line.name] = host
 
     def do_start(self, *names: str) -> None:
-        """start a b: their daemons start (a killed one: as a new life)."""
+        """`start a b` starts these daemons."""
         for name in names:
             self._dead(name).start()
 
     def do_cluster(self, *names: str) -> None:
-        """cluster a b c: these nodes have started and made the first one writer; says nothing."""
+        """`cluster a b c` starts these nodes and elects the first, without printing anything."""
         before = len(self.out)
         self.do_nodes(*names)
         self.do_start(*self.hosts)
@@ -133,7 +133,7 @@ class Runner(Nature, Changes, SiteCommands):
         self.do_expect("writer", next(iter(self.hosts)))
 
     def do_array(self, array: str, *devices: str) -> None:
-        """array r0 d1 d2 [clean] [small]: the first node has created it, all run it; no words."""
+        """`array r0 d1 d2 [clean] [small]` silently creates an array on new disks."""
         before = len(self.out)
         first = next(iter(self.hosts))
         self.do_disks(*(d for d in devices if d not in CREATE_WORDS))
@@ -142,26 +142,26 @@ class Runner(Nature, Changes, SiteCommands):
         del self.out[before:]
 
     def do_kill(self, name: str) -> None:
-        """kill a: its daemon; with md=kernel the host's arrays run on."""
+        """`kill a` kills the daemon. With `md=kernel`, the host's arrays keep running."""
         self._live(name).kill()
 
     def do_power_off(self, name: str) -> None:
-        """power-off a: the whole host, its daemon dead or not."""
+        """`power-off a` stops the whole host, whether or not its daemon is running."""
         self._host(name).power_off()
 
     def do_md_stops(self, name: str, array: str) -> None:
-        """md-stops a r0: somebody stops the array by hand."""
+        """`md-stops a r0` stops the array on host a without telling the daemon."""
         del self._host(name).md[m.ArrayId(array)]
 
     def do_freeze(self, name: str) -> None:
-        """freeze a: the process stands still; what is sent to it waits."""
+        """`freeze a` pauses the daemon. Its events are queued until `thaw`."""
         self._live(name).frozen = True
 
     def do_thaw(self, name: str) -> None:
         self._live(name).thaw()
 
     def do_lose_state(self, name: str, node: str) -> None:
-        """lose-state c c2: the state directory of a dead host is lost; it gets a new UUID."""
+        """`lose-state c c2` empties the state directory of dead host c, whose UUID becomes c2."""
         host = self._dead(name)
         host.wipe()
         del self.world.hosts[str(host.node)]
@@ -175,34 +175,34 @@ class Runner(Nature, Changes, SiteCommands):
         self._live(name).event(ShutdownAsked())
 
     def do_lines(self, name: str, *names: str) -> None:
-        """lines a a b c [s=spectator]: clusterips of host a is read again and has these lines."""
+        """`lines a a b c [s=spectator]` makes host a reload clusterips, now with a, b and c."""
         lines = tuple(_line(word, 200 if i == 0 else 100) for i, word in enumerate(names))
         host = self._host(name)
         host.lines, host.digest = lines, ",".join(names)
         if host.core is not None:
             host.event(LinesChanged(lines, host.digest))
 
-    # --- time ----------------------------------------------------------------------------
+    # --- advancing time ------------------------------------------------------------------
 
     def do_advance(self, ms: str) -> None:
         self.world.run(self.world.now_ms + int(ms))
 
     def do_until(self, *condition: str) -> None:
-        """until CONDITION: let time pass until it holds (20 s at most)."""
+        """`until CONDITION` advances time until the condition is true, for at most 20 s."""
         if not self.world.run(self.world.now_ms + UNTIL_MS, lambda: self._holds(condition)):
             raise ScenarioError(f"not so within {UNTIL_MS} ms")
 
-    # --- people --------------------------------------------------------------------------
+    # --- requests from administrators ----------------------------------------------------
 
     def do_propose(self, name: str, proposal: str, *what: str) -> None:
-        """propose b p1 fail r0 d1: a client of node b asks for a change (see CHANGES)."""
+        """`propose b p1 fail r0 d1` requests a change on node b with ID p1. See `Changes`."""
         verb, *arguments = [w for w in what if w != "force"]
         change = self._call("change_", verb, arguments)
         self.asked[proposal] = change
         self._live(name).event(Asked(proposal, change, "force" in what))
 
     def do_dry_run(self, name: str, proposal: str, *what: str) -> None:
-        """dry-run b p1 fail r0 d1 then remove r0 d1: what would come of these changes?"""
+        """`dry-run b p1 fail r0 d1 then remove r0 d1` requests a dry run of these changes on b."""
         changes, verb = [], list(what)
         while verb:
             end = verb.index("then") if "then" in verb else len(verb)
@@ -211,23 +211,23 @@ class Runner(Nature, Changes, SiteCommands):
         self._live(name).event(Wondered(proposal, tuple(changes), "force" in what))
 
     def do_retry(self, name: str, proposal: str) -> None:
-        """retry c p1: a client asks node c for the same once more, with the same id."""
+        """`retry c p1` requests change p1 again on node c, with the same proposal ID."""
         self._live(name).event(Asked(proposal, self.asked[proposal]))
 
-    # --- looking -------------------------------------------------------------------------
+    # --- printing state ------------------------------------------------------------------
 
     def do_watch(self, *kinds: str) -> None:
-        """watch Apply Release: print these effects and messages (beside ALWAYS) from here on."""
+        """`watch Apply Release` prints these effects and messages from now on, besides `ALWAYS`."""
         for kind in kinds:
             self._known_kind(kind)
         self.watched = {*ALWAYS, *kinds}
 
     def do_watch_only(self, *names: str) -> None:
-        """watch-only a b: print what these nodes do or send (none named: all)."""
+        """`watch-only a b` limits the output to these nodes. Without names it shows all nodes."""
         self.only = set(names)
 
     def do_view(self) -> None:
-        """Who is who."""
+        """`view` prints each node's role, term and write gate."""
         for host in self.hosts.values():
             self._print(f"{host.node}: {self._role(host)}")
 
@@ -247,7 +247,7 @@ class Runner(Nature, Changes, SiteCommands):
         return ", ".join(out)
 
     def do_state(self, key: str) -> None:
-        """state r0 (or cluster): the newest stored entry."""
+        """`state r0` or `state cluster` prints the newest entry that a live node has stored."""
         entry = self.world.newest(key)
         if entry is None:
             raise ScenarioError(f"nobody knows {key}")
@@ -256,7 +256,7 @@ class Runner(Nature, Changes, SiteCommands):
         )
 
     def do_applied(self, key: str) -> None:
-        """applied r0: how far each node is."""
+        """`applied r0` prints the commit versions that each node has applied and unblocked."""
         for host in self.hosts.values():
             if host.core is not None:
                 replica = host.core.replica
@@ -268,7 +268,7 @@ class Runner(Nature, Changes, SiteCommands):
                 self._print(f"{host.node}: {text}")
 
     def do_why(self, name: str) -> None:
-        """why a: what node a waits for, as `mdcadm --why` tells."""
+        """`why a` prints what node a is waiting for, like `mdcadm --why`."""
         core = self._live(name).core
         assert core is not None
         for wait in core.view().waiting:
@@ -276,15 +276,15 @@ class Runner(Nature, Changes, SiteCommands):
             self._print(f"{name}: {wait.key}: {wait.text} {facts}")
 
     def do_bits(self, array: str) -> None:
-        """bits r0: the dirty chunks of each slot."""
+        """`bits r0` prints the dirty chunks of each bitmap slot."""
         for (a, slot), chunks in sorted(self.world.bits.items()):
             if a == array:
                 self._print(f"slot {slot}: {' '.join(map(str, sorted(chunks))) or 'clean'}")
 
-    # --- conditions ----------------------------------------------------------------------
+    # --- conditions of `expect` and `until` ----------------------------------------------
 
     def do_expect(self, *condition: str) -> None:
-        """expect CONDITION: holds, whatever is rewritten."""
+        """`expect CONDITION` fails the scenario if the condition is false, even with --rewrite."""
         if not self._holds(condition):
             raise ScenarioError("it does not hold")
 
@@ -296,21 +296,21 @@ class Runner(Nature, Changes, SiteCommands):
         return bool(self._call("is_", name, arguments))
 
     def is_writer(self, name: str) -> bool:
-        """writer b: b is writer and its gate is open."""
+        """`writer b` is true if b is the writer and its write gate is open."""
         host = self._host(name)
         return host.core is not None and host.core.view().role == "writer" and host.gate_open
 
     def is_elected(self, name: str) -> bool:
-        """elected b: it is writer of its term, whether or not its gate may open yet."""
+        """`elected b` is true if b is the writer of its term, even if its write gate is closed."""
         host = self._host(name)
         return host.core is not None and host.core.view().role == "writer"
 
     def is_open(self, name: str) -> bool:
-        """open b: its gate."""
+        """`open b` is true if b's write gate is open."""
         return self._host(name).gate_open
 
     def is_saw(self, *text: str) -> bool:
-        """saw b: Activate r0 (or a > c: Release r0, or Release r0): since the block began."""
+        """`saw TEXT` is true if a line of this block starts with TEXT. The node is optional."""
         wanted, lines = " ".join(text), self.log[self.block_from :]
         return any(x.startswith(wanted) or x.partition(": ")[2].startswith(wanted) for x in lines)
 
@@ -318,13 +318,13 @@ class Runner(Nature, Changes, SiteCommands):
         return any(f": Answer {proposal} done" in x for x in self.log)
 
     def is_holds(self, array: str, name: str) -> bool:
-        """holds r0 a: some writes of the array are held there, by whatever."""
+        """`holds r0 a` is true if host a suspends any writes to the array, for any reason."""
         host = self._host(name)
         lo, hi = host.holds.get(m.ArrayId(array), (0, 0))
         return host.holding_all or lo < hi or m.ArrayId(array) in host.pending
 
     def is_writable(self, array: str, name: str) -> bool:
-        """writable r0 a: applications of host a may write to it."""
+        """`writable r0 a` is true if host a runs the array and it is not read-only there."""
         host, uuid = self._host(name), m.ArrayId(array)
         return uuid in host.md and not host.md[uuid].readonly and uuid not in host.shut.values()
 
@@ -332,7 +332,7 @@ class Runner(Nature, Changes, SiteCommands):
         return self._host(name).holding_all
 
     def is_fed(self, name: str) -> bool:
-        """fed c: its watchdog; not so once its time is over, until it is reset."""
+        """`fed c` is true while c's daemon runs and its watchdog feeding deadline is not missed."""
         host = self._host(name)
         return host.core is not None and not host.watchdog.starved
 
@@ -341,16 +341,16 @@ class Runner(Nature, Changes, SiteCommands):
         return found is not None and found.state == state
 
     def is_plain(self, device: str) -> bool:
-        """plain d1: as stock mdadm left it, or was given it back: no guard bit, no nonce."""
+        """`plain d1` is true if d1 is a plain mdadm member, with no guard bit and no nonce."""
         disk = self.world.disks[m.DeviceId(device)]
         return disk.plain and not disk.nonce
 
     def is_same_age(self, *devices):
-        """same-age d1 d2: their superblocks have the same event count."""
+        """`same-age d1 d2` is true if these disks' superblocks have the same event count."""
         return len({self.world.disks[m.DeviceId(device)].stamp for device in devices}) == 1
 
     def is_known(self, array: str, name: str) -> bool:
-        """known r0 a: node a remembers the array, or has applied it."""
+        """`known r0 a` is true if node a has stored or applied an entry of the array."""
         core = self._live(name).core
         assert core is not None
         return array in core.ledger.entries or array in core.replica.applied
@@ -359,7 +359,7 @@ class Runner(Nature, Changes, SiteCommands):
         return m.ArrayId(array) in self._host(name).md
 
     def is_synced(self, array: str) -> bool:
-        """synced r0: nothing is left to copy, and no pass is under way."""
+        """`synced r0` is true if no sync of the array is running or due."""
         state = self._array(array)
         return needs_sync(state) is None and state.sync is None
 
@@ -371,14 +371,14 @@ class Runner(Nature, Changes, SiteCommands):
 
 
 def _line(word: str, priority: int) -> Line:
-    """a, or s=spectator."""
+    """Parse a node such as "a" or "s=spectator" into a line of clusterips."""
     name, _, option = word.partition("=")
     return Line(name, option == "spectator", priority)
 
 
 def _merged(lines: list[str]) -> list[str]:
-    """The same message to several nodes is one line; what is said again at once is counted."""
-    out: list[list[str]] = []  # who, what
+    """Merge the lines of one message to several nodes, and replace repeated lines by a count."""
+    out: list[list[str]] = []  # pairs of the part before ": " and the text after it
     times: list[int] = []
     for line in lines:
         who, _, what = line.partition(": ")

@@ -1,14 +1,14 @@
-"""The text of a scenario: comments, blocks of commands, and the output expected of each block.
+"""The file format of a scenario: blocks of comments, commands and expected output.
 
-    # why
+    # comment
     command argument ...
     command ...
     ----
     line of output
     ...
 
-A blank line ends a block. A block without `----` is expected to print nothing. In the style
-of the data-driven tests of etcd-io/raft (testdata/*.txt).
+A blank line ends a block. A block without `----` is expected to print nothing. The format follows
+the data-driven tests of etcd-io/raft (testdata/*.txt).
 """
 
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ WIDTH_MAX = 600
 
 
 class ScenarioError(AssertionError):
-    """A scenario that cannot be read, or whose expectation failed: says where and why."""
+    """A scenario cannot be parsed, or one of its expectations failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,7 @@ class Command:
 
 @dataclass(slots=True)
 class Block:
-    """Some lines of text with commands among them, and what they print."""
+    """A block of a scenario. `text` has its comment and command lines, as they are in the file."""
 
     text: list[str]
     commands: list[Command]
@@ -43,7 +43,7 @@ class Block:
 
 
 def parse(path: Path) -> list[Block]:
-    """The blocks of a file; comments alone are a block without commands."""
+    """Return the blocks of a scenario file. A block that has only comments has no commands."""
     lines = path.read_text(encoding="utf-8").split("\n")
     if len(lines) > LINES_MAX:
         raise ScenarioError(f"{path.name}: {len(lines)} lines, more than {LINES_MAX}")
@@ -73,7 +73,7 @@ def parse(path: Path) -> list[Block]:
 
 
 def render(blocks: list[Block], outputs: list[list[str]]) -> str:
-    """The file again, with these outputs in the place of what was expected."""
+    """Return the text of the scenario with `outputs` in place of each block's expected output."""
     parts = []
     for block, output in zip(blocks, outputs, strict=True):
         parts.append("\n".join([*block.text, *([MARK, *output] if output else [])]) + "\n")

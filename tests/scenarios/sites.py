@@ -1,4 +1,4 @@
-"""Commands for two sites."""
+"""Scenario commands for clusters with two sites."""
 
 from dataclasses import replace
 
@@ -7,7 +7,7 @@ from mdcluster.core.events import LinesChanged, SitesFound
 
 class SiteCommands:
     def do_site(self, site, *names):
-        """site east a d1 d3 [preferred]: the settings of all hosts put these there."""
+        """`site east a d1 d3 [preferred]` places these hosts and disks at the site "east"."""
         self.world.sites |= dict.fromkeys(names, site)
         disks = tuple((name, at) for name, at in self.world.sites.items() if name not in self.hosts)
         for host in self.hosts.values():
@@ -17,13 +17,13 @@ class SiteCommands:
             host.event(SitesFound(disks))
 
     def do_preemption(self, word="on"):
-        """Reservations fence. A disk that fails for the writer cannot be preempted.
+        """`preemption [off|no-abort]` fences by reservations on the disks that the writer reaches.
 
-        preemption no-abort: the fence then waits for writes in flight."""
+        With `no-abort`, the fence also waits for the writes in flight."""
         self.world.preemption = word != "off"
         self.world.aborts = word != "no-abort"
         self.do_reservations(*self.hosts)
 
     def is_preempted(self, name, device):
-        """preempted c d1"""
+        """`preempted c d1` is true if c's current incarnation has been preempted on d1."""
         return (self._host(name).life, device) in self.world.preempted

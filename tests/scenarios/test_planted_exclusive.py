@@ -1,4 +1,4 @@
-"""Each rule of exclusive arrays, left out, breaks an expectation of its scenario."""
+"""Planted bugs in the rules for exclusive arrays, each caught by a scenario."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Planted bugs in what the writer does around a member failure."""
+"""Planted bugs in the handling of member failures, joins, dry runs and shutdowns."""
 
 from pathlib import Path
 

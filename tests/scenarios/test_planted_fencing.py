@@ -1,4 +1,4 @@
-"""Planted bugs in the rules for slow agents and reservations; the simulator has neither."""
+"""Planted bugs in the rules for slow fence agents and reservations, which the simulator lacks."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The simulator's administrator never forks an array, so a scenario has to catch these bugs."""
+"""Planted bugs in the rules for forks. The simulator never forks an array, so cannot find them."""
 
 from dataclasses import replace
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""A planted bug in the release of suspended ranges."""
+"""A planted bug in the ending of suspended ranges."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The scenarios in read-lease/: a spectator reads only members that a writer lately confirmed."""
+"""The scenarios in read-lease/: a spectator reads only members that a writer recently confirmed."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ SCENARIOS = sorted(Path(__file__).with_name("read-lease").glob("*.txt"))
 
 class ReadLeaseRunner(Runner):
     def is_reads(self, array, name):
-        """reads r0 s: the spectator's read lease is valid."""
+        """`reads r0 s` is true while spectator s has a valid read lease for the array."""
         return self.world.now_ms < self._host(name).reads_until_ms.get(array, 0)
 
 

@@ -1,4 +1,4 @@
-"""Each scenario of this folder prints what it says it prints."""
+"""Tests that compare each scenario's output with its expectation, and tests of the runner."""
 
 from pathlib import Path
 
@@ -51,7 +51,7 @@ def test_mistakes_are_errors(tmp_path: Path, text: str, why: str) -> None:
 def test_what_the_writer_does_by_itself_pushes_nothing_off_the_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or a late retry, say of a client whose host stood still, would stop the array once more."""
+    """If refreshes evicted proposal IDs from the record, a late retry would run a second time."""
     monkeypatch.setattr("mdcluster.core.leader.commits.RECENT_MAX", 4)
     path = tmp_path / "late.txt"
     path.write_text(
@@ -66,7 +66,7 @@ def test_what_the_writer_does_by_itself_pushes_nothing_off_the_record(
 def test_marks_leave_room_for_changes_however_long_a_node_is_silent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Or no failure could be committed any more after an hour."""
+    """If refreshes used up the limit of open commits, no member failure could be committed."""
     monkeypatch.setattr("mdcluster.core.leader.commits.OPEN_MAX", 4)
     path = tmp_path / "silent.txt"
     path.write_text(

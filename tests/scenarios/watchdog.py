@@ -1,4 +1,4 @@
-"""The watchdog of one host of a scenario: fed as its core allows, else the host is reset."""
+"""A model of a host's watchdog, which resets the host unless the core allows it to be fed."""
 
 from typing import TYPE_CHECKING
 
@@ -7,7 +7,7 @@ if TYPE_CHECKING:
 
 
 class Watchdog:
-    """One for each life of a host; from the first feed on it runs, with or without a daemon."""
+    """The watchdog of one incarnation. The first feed arms it, and it outlives the daemon."""
 
     def __init__(self, host: "Host") -> None:
         self._host = host
@@ -19,7 +19,7 @@ class Watchdog:
 
     def allow(self, until_ms: int) -> None:
         if self._until_ms == 0 and self._host.world.now_ms < until_ms:
-            self._extended_ms = 0  # a new daemon sets the usual timeout
+            self._extended_ms = 0  # A new daemon restores the normal timeout.
         first, self._until_ms = self._fed_ms is None, until_ms
         if first and self._host.world.now_ms < until_ms:
             self._fed_ms = self._host.world.now_ms
@@ -33,7 +33,7 @@ class Watchdog:
             self._feed()
 
     def closed(self) -> None:
-        """The process that fed it is gone."""
+        """Stop feeding the watchdog, because the daemon has exited."""
         self._until_ms = 0
 
     def _tick(self) -> None:

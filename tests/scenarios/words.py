@@ -1,7 +1,7 @@
-"""Effects and messages in words: one short line each, the same on every run.
+"""Formatting of effects, messages and states for scenario output. It is the same on every run.
 
-Positions and sizes are printed in MiB (`16M`), stamps as `term.seq`, the second life of node
-a as `a'`.
+Positions and sizes are printed in MiB (16M), commit versions as term.seq, and the second
+incarnation of node a as a'.
 """
 
 from collections.abc import Callable
@@ -12,11 +12,11 @@ from mdcluster.core import messages as msg
 from mdcluster.core.model import ArrayState, Change, ClusterState, Life, Plan, Slot, Stamp
 
 MIB = 2048
-"""Sectors."""
+"""One MiB in 512-byte sectors."""
 
 
 def life(x: Life) -> str:
-    """Boot ids of scenarios are 1@a, 2@a, ...; a former life kept for its bits has a tilde."""
+    """Format an incarnation as a, a', ... A tilde marks a former owner of a dirty bitmap slot."""
     boot, _, rest = x.boot_id.partition("@")
     return str(x.node) + "'" * (int(boot) - 1) + ("~" if "~" in rest else "")
 
@@ -38,7 +38,7 @@ def span(lo: int, hi: int) -> str:
 
 
 def change(x: Change) -> str:
-    """The change as a script would name it."""
+    """Format a change as its class name followed by its main fields."""
     words = [type(x).__name__]
     for name in ("array", "device", "life", "name", "node", "target", "kind", "position_sectors"):
         value = getattr(x, name, None)
@@ -52,7 +52,7 @@ def change(x: Change) -> str:
 
 
 def plan(x: Plan | None) -> list[str]:
-    """What a dry run tells: who does what first, the state it leads to, who has to apply it."""
+    """Format a dry run: each change's prepare round, resulting state and applying nodes."""
     out = []
     for outlook in x.outlooks if x is not None else ():
         need = f"{outlook.need} by {lives(outlook.asked)}, then " if outlook.need else ""
@@ -67,7 +67,7 @@ def slot(x: Slot) -> str:
 
 
 def entry_state(x: ArrayState | ClusterState) -> list[str]:
-    """A committed state in a few lines."""
+    """Format a committed state as a list of short phrases."""
     if isinstance(x, ClusterState):
         voters = "voters " + ", ".join(f"{v.name}={v.node or 'nobody'}" for v in x.voters)
         gone = ", ".join(f"{g.array} {stamp(g.stamp)}" for g in x.gone)
@@ -209,7 +209,7 @@ _MESSAGES: dict[type, Callable[[Any], str]] = {
 }
 
 KINDS = frozenset(t.__name__ for t in (*_EFFECTS, *_MESSAGES))
-"""What may be watched."""
+"""The names of all effects and messages that scenario commands accept."""
 
 
 def effect(x: fx.Effect) -> str:

@@ -1,7 +1,7 @@
-"""One clock, a network and shared disks for the hosts of a scenario. Nothing is random.
+"""The clock, network and shared disks of a scenario. Nothing is random.
 
-A message takes 1 ms, and so does each effect that takes time; what happens at the same
-millisecond happens in the order it was caused.
+Each message and each slow effect takes 1 ms. Events that are due in the same millisecond run in
+the order in which they were scheduled.
 """
 
 import heapq
@@ -32,16 +32,16 @@ LOG_MAX = 100_000
 
 @dataclass(slots=True)
 class Disk:
-    """A shared device: what the members' superblock and nonce say, and who can reach it."""
+    """A shared disk: its superblock, its nonce and its injected faults."""
 
     stamp: Stamp = ZERO
-    entry: Entry | None = None  # the last commit written to it
+    entry: Entry | None = None  # the last commit written to this disk
     nonce: bytes = b""
     block_bytes: int = 512
-    plain: bool = False  # a superblock without the guard bit: stock mdadm takes it
-    fails_for: set[str] = field(default_factory=set)  # hosts; '*': for everybody
+    plain: bool = False  # The superblock has no guard bit, so stock mdadm would assemble it.
+    fails_for: set[str] = field(default_factory=set)  # hosts that get I/O errors; "*" means all
     write_protected: bool = False
-    wrong_at: set[str] = field(default_factory=set)  # hosts where its path leads elsewhere
+    wrong_at: set[str] = field(default_factory=set)  # hosts on which its path names another disk
 
     def works_for(self, host: str) -> bool:
         return not self.fails_for & {host, "*"}
@@ -49,12 +49,12 @@ class Disk:
 
 @dataclass(frozen=True, slots=True)
 class Parcel:
-    """A message on its way."""
+    """A message in transit."""
 
     sender: Life
     to: NodeId
     message: Message
-    to_start: int | None  # at which daemon of the receiver's life it was connected, if it matters
+    to_start: int | None  # the receiver's `starts` at send time; None lets any daemon receive it
 
     @property
     def text(self) -> str:
@@ -62,7 +62,7 @@ class Parcel:
 
 
 class Peer:
-    """What the world needs of a host (see hosts.py)."""
+    """The part of `Host` (`hosts.py`) that `World` uses."""
 
     name: str
     life: Life
@@ -87,40 +87,40 @@ class Peer:
 
 
 class World:
-    """Everything outside of the cores."""
+    """The environment of the cores: time, network, disks and fence devices."""
 
     def __init__(self, note: Callable[[str], None]) -> None:
         self.now_ms = 0
         self.note = note
         self.hosts: dict[str, Peer] = {}
         self.disks: dict[DeviceId, Disk] = {}
-        self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # slot -> dirty chunks
+        self.bits: dict[tuple[ArrayId, int], set[int]] = {}  # dirty chunks, by array and slot
         self.timing = short()
         self.unreadable = {}
-        self.differing: dict[ArrayId, set[int]] = {}  # chunks, and no bit says so
-        self.overtaking = False  # a crash may lose bits
+        self.differing: dict[ArrayId, set[int]] = {}  # chunks that differ without a bitmap bit
+        self.overtaking = False  # True if a crash may lose bitmap bits
         self.fence_works: set[Life] = set()
         self.leave_records = []
-        self.sites = {}  # of hosts and disks
+        self.sites = {}  # the site of each host and disk, by name
         self.preemption = False
         self.aborts = True
-        self.preempted = {}  # by life and disk: since when
-        self.agent_run_ms: dict[str, int] = {}  # how long its next run takes
-        self.agent_works: dict[str, bool] = {}  # by name of the host; none: there is no agent
+        self.preempted = {}  # the time of each preemption in ms, by incarnation and disk
+        self.agent_run_ms: dict[str, int] = {}  # by host: the duration of its next fence agent run
+        self.agent_works: dict[str, bool] = {}  # A host without an entry has no fence agent.
         self.cuts: set[tuple[str, str]] = set()
-        self.catch: list[tuple[str, str, str]] = []  # kind, from, to ('*': any)
+        self.catch: list[tuple[str, str, str]] = []  # kind, sender, receiver of messages to delay
         self.caught: list[Parcel] = []
         self._heap: list[tuple[int, int, Callable[[], None]]] = []
         self._seq = 0
 
-    # --- time ----------------------------------------------------------------------------
+    # --- simulated time ------------------------------------------------------------------
 
     def later(self, delay_ms: int, call: Callable[[], None]) -> None:
         self._seq += 1
         heapq.heappush(self._heap, (self.now_ms + delay_ms, self._seq, call))
 
     def run(self, until_ms: int, done: Callable[[], bool] | None = None) -> bool:
-        """Let time pass; True as soon as `done` says so."""
+        """Advance time to `until_ms`. Stop early and return True once `done` returns true."""
         for _ in range(EVENTS_MAX):
             if done is not None and done():
                 return True
@@ -133,7 +133,7 @@ class World:
         raise ScenarioError(f"more than {EVENTS_MAX} events: something runs in circles")
 
     def switch_off(self, name: str) -> bool:
-        """What a fence agent does."""
+        """Run the fence agent for this host, and return whether it succeeded."""
         if self.agent_works[name] and self.hosts[name].runs_md:
             self.hosts[name].power_off()
         return self.agent_works[name]
@@ -157,20 +157,20 @@ class World:
             host.event(Received(parcel.sender, parcel.message))
 
     def host_up(self, up: Peer) -> None:
-        """A process has begun: the mesh tells both sides, unless cut."""
+        """Connect a newly started daemon to all daemons whose links to it are not cut."""
         for host in self.hosts.values():
             if host is not up and host.core is not None and not self._cut(up, host):
                 host.event(PeerUp(up.life, up.name, up.starts))
                 up.event(PeerUp(host.life, host.name, host.starts))
 
     def host_down(self, down: Peer) -> None:
-        """Its connections are reset."""
+        """Tell all reachable daemons that their connections to this host were reset."""
         for host in self.hosts.values():
             if host is not down and host.core is not None and not self._cut(down, host):
                 host.event(PeerDown(down.life.node))
 
     def meet(self, a: Peer, b: Peer) -> None:
-        """A link that was cut works again: hello."""
+        """Reconnect two hosts after the link between them has been healed."""
         if a.core is not None and b.core is not None:
             a.event(PeerUp(b.life, b.name, b.starts))
             b.event(PeerUp(a.life, a.name, a.starts))
@@ -179,16 +179,16 @@ class World:
         there, back = (str(a.life.node), str(b.life.node)), (str(b.life.node), str(a.life.node))
         return there in self.cuts or back in self.cuts
 
-    # --- what must always hold --------------------------------------------------------------
+    # --- invariants -------------------------------------------------------------------------
 
     def check_gates(self) -> None:
-        """At most one gate is open."""
+        """Raise `ScenarioError` if more than one write gate is open."""
         open_ = [h.name for h in self.hosts.values() if h.core is not None and h.gate_open]
         if len(open_) > 1:
             raise ScenarioError(f"{self.now_ms} ms: the gates of {' and '.join(open_)} are open")
 
     def check_copy(self, writer: Peer, array: ArrayId, lo: int, hi: int) -> None:
-        """While [lo, hi) is copied nobody else may write there."""
+        """Raise `ScenarioError` if another host could write to [lo, hi) while it is copied."""
         for host in self.hosts.values():
             if host is writer or not host.runs_md or array not in host.md:
                 continue
@@ -199,10 +199,8 @@ class World:
                     f"{host.name} holds only {words.span(held_lo, held_hi)}"
                 )
 
-    # --- what a scenario may look at ----------------------------------------------------------
-
     def newest(self, key: str) -> Entry | None:
-        """The newest entry any living node has stored."""
+        """Return the newest entry for `key` that any live node has stored."""
         found: Entry | None = None
         for host in self.hosts.values():
             entry = host.core.ledger.entries.get(key) if host.core is not None else None
