@@ -18,7 +18,7 @@ from tests.walk.report import Report, Violation
 from tests.walk.walk import Walk
 
 ROUND_S = 300
-"""Longest time on one cluster."""
+"""The longest time that the walk spends on one cluster."""
 OVERTIME_S = 600
 """How much longer the last round may take to meet the quota."""
 
@@ -32,7 +32,7 @@ def arguments():
 
 
 def topologies(seed, rounds):
-    """One for each round. A pair is too often without a quorum to make a short walk alone."""
+    """Return each round's topology. "pair" often lacks a quorum, so only long walks reach it."""
     names = ("three", "witness", "pair") if seed % 2 else ("witness", "three", "pair")
     return [names[number % len(names)] for number in range(rounds)]
 
@@ -77,7 +77,7 @@ def print_counts(counts):
 
 def main():
     given = arguments()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the daemons in that case too
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     base = Path(tempfile.mkdtemp(prefix="walk-"))
     again = f"make walk WALK_SEED={given.seed} WALK_S={given.seconds:g}"
     print(f"seed {given.seed}, {given.seconds:g} s, logs in {base}", flush=True)

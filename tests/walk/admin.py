@@ -1,4 +1,4 @@
-"""Requests to the control sockets. A change that takes long continues in the background."""
+"""The walk's requests to the control sockets. A slow change continues in the background."""
 
 import subprocess
 import sys
@@ -18,12 +18,12 @@ from tests.walk.report import Violation
 
 QUERY_S = 2.0
 RETRY_S = 10.0
-"""How long a change is sent again, with the same proposal ID, after its daemon was killed."""
+"""How long a change is retried, with the same proposal ID, after its daemon was killed."""
 DONE, REFUSED, LOST = "done", "refused", "lost"
 
 
 class Command(threading.Thread):
-    """One change. `outcome` is '' until it has ended; `code` is that of a refusal."""
+    """A thread that requests one change. It sets `outcome` at the end, and `code` on an error."""
 
     def __init__(self, admin, node, verb, args):
         words = " ".join(f"{key}={value}" for key, value in args.items())
@@ -66,7 +66,7 @@ class Admin:
         return text.replace(f"{self.nodes.images}/", "")
 
     def judge(self, request, error):
-        """Any request may be refused or lost, but not because of a bug."""
+        """Report a violation if the error indicates a bug. Refused or lost requests are normal."""
         bug = error.refusal.code in (Code.INTERNAL, Code.BAD_REQUEST)
         if bug or isinstance(error, ProtocolError):
             self.report.violation(f"{request}: {error}")
@@ -83,7 +83,7 @@ class Admin:
         self.query(node, verb, ARGS[verb](proposal=str(uuid.uuid4()), **args), dry_run=True)
 
     def query(self, node, verb, args, kind=None, dry_run=False):
-        """The answer; if there is none, the `ControlError`."""
+        """Return the answer. If the request fails, return the `ControlError` instead."""
         end_s = time.monotonic() + QUERY_S
 
         def give_up(reply):
@@ -103,12 +103,12 @@ class Admin:
         return found if isinstance(found, ClusterStatus) else None
 
     def waits(self):
-        """Everything that --why lists; None if there is no writer to ask."""
+        """Return everything that --why lists, or None if there is no writer."""
         found = self.query(self.nodes.awake_voters[0], Verb.WHY, NoArgs(), WhyData)
         return found.waiting if isinstance(found, WhyData) and found.writer else None
 
     def lookup(self, array, newest=True):
-        """The array's detail, or else the reason code of the last voter that was asked."""
+        """Return the array's detail or, if no voter supplies it, the last error's reason code."""
         code = Code.NO_WRITER
         for node in self.nodes.awake_voters:
             found = self.query(node, Verb.DETAIL, ArrayArgs(array.name, newest), ArrayDetail)
@@ -122,12 +122,12 @@ class Admin:
         return found if isinstance(found, ArrayDetail) else None
 
     def mdcadm(self, node, *words):
-        """A report of the real command, whatever its exit code."""
+        """Run a read-only `mdcadm` command. Only a traceback is a violation, not an exit code."""
         command = [sys.executable, "-m", "mdcluster.tools.mdcadm", *words]
         command.append(f"--socket={self.nodes[node].socket}")
         try:
             ran = subprocess.run(command, capture_output=True, text=True, timeout=5, check=False)
-        except subprocess.TimeoutExpired:  # it waits for a frozen node
+        except subprocess.TimeoutExpired:  # The command may be waiting for a frozen node.
             return
         self.report.count("mdcadm reports")
         if "Traceback" in ran.stderr:

@@ -1,4 +1,4 @@
-"""An array of the walk: its cells, and its pool of images, which are read past the daemons."""
+"""An array of the walk, with its cells and its pool of images. The walk reads images directly."""
 
 import os
 import uuid
@@ -11,7 +11,7 @@ from tests.walk.model import BLOCK_BYTES, CELL_BYTES
 MIB = 1 << 20
 IMAGE_BYTES = 24 * MIB
 DATA_OFFSET_BYTES = 12 * MIB
-SIZES_BYTES = (8 * MIB, 9 * MIB, 11 * MIB)  # used of each member; the cells fit into the first
+SIZES_BYTES = (8 * MIB, 9 * MIB, 11 * MIB)  # used sizes per member; all cells fit in the smallest
 CHUNK_BYTES = 64 * 1024
 _DEVICE_UUID_AT = 4096 + 168
 
@@ -21,7 +21,7 @@ class Image:
         self.path = path
         self._away = path.parent.with_name(f"{path.name}.away")
         self._file = path.open("r+b", buffering=0)
-        # The images differ beyond the first size, so a growth that is not resynced shows.
+        # Make the images differ beyond the smallest size, to expose a grow that skips its resync.
         for size in SIZES_BYTES[:-1]:
             os.pwrite(self._file.fileno(), path.name.encode(), DATA_OFFSET_BYTES + size + MIB // 2)
 
@@ -39,11 +39,11 @@ class Image:
         return str(uuid.UUID(bytes=os.pread(self._file.fileno(), 16, _DEVICE_UUID_AT)))
 
     def break_io(self):
-        """The driver fails all I/O to an image that has become shorter."""
+        """Truncate the image. The embedded driver fails all I/O to an image that has shrunk."""
         self._file.truncate(IMAGE_BYTES - BLOCK_BYTES)
 
     def unmap(self):
-        """Nodes that have it open continue; nobody can open it."""
+        """Move the image away. Nodes that have it open keep using it, but no node can open it."""
         self.path.rename(self._away)
 
     def restore(self):
@@ -60,15 +60,15 @@ class Array:
             for number in range(max(disks + 2, 5))
         ]
         self.cells = model.spread(SIZES_BYTES[0] * (disks if level == 10 else 2) // 2, rng)
-        self.hot = self.cells  # writes go here, so that most bitmap chunks stay clean
-        self.quiet = False  # clients keep off
+        self.hot = self.cells  # Clients write only these cells, so most bitmap chunks stay clean.
+        self.quiet = False  # True makes the clients disconnect from this array.
         self.connections = 0
         self.outage = None  # the image that is broken or unmapped
-        self.migrating = False  # a second owner was requested
-        self.splits = {}  # by name: when it was requested
-        self.snapshots = {}  # by UUID: the values of each cell when it was first seen
-        self.handover = None  # the last create, release or adopt
-        self.destructive = None  # the last of those, or erase
+        self.migrating = False  # True once --migrate has requested a second owner
+        self.splits = {}  # the time of each --split request, by snapshot name
+        self.snapshots = {}  # by snapshot UUID: the values of its cells when it was first checked
+        self.handover = None  # the last create, release or adopt command
+        self.destructive = None  # the last create, release, adopt or erase command
 
     def close(self):
         for image in self.images:
@@ -82,7 +82,7 @@ class Array:
         return [i for i in self.images if i.device not in used and i is not self.outage]
 
     def released_images(self):
-        """The active members, if the newest superblocks are those of a plain md array."""
+        """Return the active members if the newest superblocks are those of a plain md array."""
         found = []
         for image in self.images:
             if image is not self.outage and uuid.UUID(image.device).int:
@@ -97,7 +97,7 @@ class Array:
         ]
 
     def creation(self, images, size_bytes=SIZES_BYTES[0]):
-        """The arguments of `create`. With the same members in the same order, the data stay."""
+        """Return the arguments of `create`. The same members in the same order keep their data."""
         return {
             "name": self.name,
             "level": self.level,
@@ -110,10 +110,10 @@ class Array:
         }
 
     def row_of(self, chunk, role):
-        """Which chunk of that role's data holds this chunk of the array; None if none does."""
+        """Return the chunk of this role's member that holds the array's `chunk`, or None."""
         if self.level == 1:
             return chunk
-        places = (2 * chunk, 2 * chunk + 1)  # two near copies
+        places = (2 * chunk, 2 * chunk + 1)  # The RAID10 layout has two near copies.
         return next((place // self.disks for place in places if place % self.disks == role), None)
 
     def values_on(self, image, role, cell):

@@ -1,4 +1,4 @@
-"""Checks of the images and exports against the model and against what --detail claims."""
+"""Checks of the images and NBD exports against the data model and the output of --detail."""
 
 import time
 
@@ -10,11 +10,11 @@ from tests.walk.model import CELL_BYTES, snapshot_problem
 from tests.walk.report import Violation
 
 HEALTH_LAG_S = 8.0
-"""A wait counts as a problem after 5 s at the latest, and the machine may be slow."""
+"""How long health may lag. A daemon reports a wait within 5 s, and the machine may be slow."""
 
 
 def check_anytime(walk, array):
-    """What holds even during faults. A finding counts unless the array has changed meanwhile."""
+    """Check the rules that hold even during faults. Ignore findings if the array has changed."""
     for node in walk.nodes.awake_voters:
         _healthy_means_usable(walk, array, node)
     before = walk.admin.detail(array)
@@ -44,9 +44,9 @@ def _in_sync(array, detail):
 
 
 def _members(array, detail):
-    """A member that is called in sync has every acknowledged write."""
+    """Return a problem if an in-sync member lacks an acknowledged write, and "" otherwise."""
     for image, role in _in_sync(array, detail):
-        if image is None:  # a commit precedes the superblock of a new member
+        if image is None:  # A new member is committed before its superblock is written.
             continue
         for cell in array.cells:
             begun_s = time.monotonic()
@@ -56,7 +56,7 @@ def _members(array, detail):
 
 
 def _health(detail):
-    """Whatever else is wrong, these must never pass for healthy."""
+    """Return a problem if the reported health contradicts the rest of the array's detail."""
     whole = sum(m.state is MemberWord.IN_SYNC for m in detail.members) == detail.raid_disks
     if detail.health is Health.HEALTHY and not (whole and detail.serving == detail.running):
         return f"it is called healthy: {detail}"
@@ -66,7 +66,7 @@ def _health(detail):
 
 
 def _healthy_means_usable(walk, array, node):
-    """While a node says that it serves a healthy array, reads work there and no write hangs."""
+    """Check that reads work and no write hangs while this node reports the array as healthy."""
     write, end_s = walk.clients.writing.get((node, array)), time.monotonic() + HEALTH_LAG_S
     while True:
         seen = walk.admin.query(node, Verb.DETAIL, ArrayArgs(array.name), ArrayDetail)
@@ -103,7 +103,7 @@ def _snapshot_content(array, snapshot):
 
 
 def _snapshot(walk, array, snapshot, content):
-    """It is one point in time, never changes, and is what its readers get."""
+    """Return a problem unless the snapshot is one point in time, unchanged, and read correctly."""
     name = snapshot.name
     if snapshot.uuid not in array.snapshots:
         if problem := snapshot_problem(array.cells, content, array.splits[name]):
@@ -120,7 +120,7 @@ def _snapshot(walk, array, snapshot, content):
 
 
 def unequal_chunks(array, detail):
-    """The chunks whose copies differ on the members in sync. No I/O or sync may be pending."""
+    """Return the chunks that differ between in-sync members. No I/O or sync may be pending."""
     undefined = {
         offset // CHUNK_BYTES
         for cell in array.cells

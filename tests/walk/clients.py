@@ -1,4 +1,4 @@
-"""Applications: on each node, one NBD client per array, whose reads are checked by the model."""
+"""The walk's applications: one NBD client per node and array. The model checks every read."""
 
 import asyncio
 import errno
@@ -13,13 +13,13 @@ from tests.walk.nodes import LIMIT_S
 
 PAUSE_S = 0.05
 SPECTATOR_LAG_S = 10.0
-"""The bound of docs/reference/SPECTATORS.md."""
+"""How far a spectator's reads may be out of date (docs/reference/SPECTATORS.md)."""
 REJECTED = (errno.EPERM, errno.ESHUTDOWN)
-"""The array is read-only or stopping. Unlike an I/O error, that must leave the copies equal."""
+"""The errors of a read-only or stopping array. Unlike an I/O error, they leave the copies equal."""
 
 
 class Clients:
-    """They run in a thread of their own from enter to exit."""
+    """A context manager that runs all NBD clients in one background thread."""
 
     def __init__(self, nodes, arrays, report, seed):
         self._nodes, self._arrays, self._report, self._seed = nodes, arrays, report, seed
@@ -28,7 +28,7 @@ class Clients:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._tasks = []
-        self.writing = {}  # by node and array: the write that waits for its answer
+        self.writing = {}  # a token for each write in flight, by node and array
 
     def __enter__(self):
         self._thread.start()
@@ -45,7 +45,7 @@ class Clients:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def burst(self, array, seconds):
-        """Keep writes to this array in flight for a moment, for a fault or a split to meet."""
+        """Keep writes to this array in flight for a while, so that they race a fault or split."""
         self._burst, self._burst_end_s = array, time.monotonic() + seconds
         time.sleep(2 * PAUSE_S)
 
@@ -130,7 +130,7 @@ class Clients:
             self._report.violation(f"{who}: {problem}")
 
     async def verify(self, node, array):
-        """Read every cell on this node, and write one if it may. Raises NbdError, TimeoutError."""
+        """Read every cell, and on a voter write one. Raise `NbdError` or `TimeoutError`."""
         client = await NbdClient.connect(self._nodes.nbd(node, array.name))
         try:
             async with asyncio.timeout(LIMIT_S):
@@ -142,7 +142,7 @@ class Clients:
             await client.abort()
 
     async def sample(self, node, export, cells):
-        """The values of these cells in an export; None if the node does not serve it."""
+        """Return the values of these cells in an export, or None if the node does not serve it."""
         try:
             client = await NbdClient.connect(self._nodes.nbd(node, export), timeout_s=1)
         except NbdConnectError:

@@ -1,6 +1,6 @@
-"""Fixed series of commands: a shutdown, and a fork and a forced start, which give up writes.
+"""Fixed command sequences of the walk: a shutdown, a fork and a forced start.
 
-Only those set the model back. The cluster must have settled before each, and must settle after.
+Only the last two discard writes and roll the model back. The cluster must settle before and after.
 """
 
 import time
@@ -16,11 +16,11 @@ from tests.walk.report import Violation
 from tests.walk.settle import TRY_AGAIN, has_leases, heal_arrays, until
 
 VERBS = {Verb.RESOLVE_FORK, Verb.SHUTDOWN}
-"""Those that the walk uses here, and not as moves."""
+"""The verbs that only this module issues. They have no move in `moves.py`."""
 
 
 def shutdown(walk, rng):
-    """All daemons stop at once; `settle` starts them again. Nothing is given up."""
+    """Stop all daemons with --shutdown, which must lose no data. `settle` restarts them."""
     nodes = walk.nodes
     walk.report.log("--- shutdown")
     for array in walk.arrays:
@@ -38,8 +38,8 @@ def shutdown(walk, rng):
 
 
 def fork_and_resolve(walk, rng):
-    """Each node of a plain pair writes alone to its half of an array; then one half is kept."""
-    # No two disjoint sets of members each hold all of a raid10 on three disks.
+    """Let each of two nodes write alone to its half of an array, then keep one of the halves."""
+    # A RAID10 on three disks cannot be split into two halves that each hold all the data.
     array = rng.choice([one for one in walk.arrays if one.level == 1 or one.disks % 2 == 0])
     walk.report.log(f"--- fork {array.name}")
     heal_arrays(walk, rng)
@@ -81,7 +81,7 @@ def fork_and_resolve(walk, rng):
 
 
 def forced_start(walk, rng):
-    """A mirror starts from a member restored from a backup; then the newer members return."""
+    """Force a mirror to start from a member restored from backup, then return the newer members."""
     array = rng.choice([one for one in walk.arrays if one.level == 1])
     walk.report.log(f"--- forced start of {array.name}")
     heal_arrays(walk, rng)
@@ -113,7 +113,7 @@ def forced_start(walk, rng):
 
 
 def _steady_content(image):
-    """None while a daemon writes metadata to it."""
+    """Return the image's content, or None if it changes within half a second."""
     content = image.path.read_bytes()
     time.sleep(0.5)
     return content if content == image.path.read_bytes() else None
@@ -185,7 +185,7 @@ def _written(walk, array, node):
 
 
 def _reported(walk, array, halves):
-    """The node whose half both --why and --detail call the other one."""
+    """Return the node whose half --why and --detail both report as the unused fork, or None."""
     named = [set(wait.by) for wait in walk.admin.waits() or () if wait.cause == Cause.FORK]
     forked = set(_detail(walk, array).forked)
     for node, half in halves.items():

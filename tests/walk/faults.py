@@ -1,4 +1,4 @@
-"""Faults of nodes and disks, and their end."""
+"""Injection and removal of the walk's node and disk faults."""
 
 import shutil
 
@@ -8,7 +8,7 @@ KINDS = ("kill", "freeze", "kill", "terminate", "kill", "freeze", "kill all", "k
 
 
 def strike(walk, rng):
-    """A fault of a node, half of the time the writer. Each kind comes once in a few faults."""
+    """Inject a node fault, half of the time on the writer. Faults cycle through `KINDS`."""
     nodes = walk.nodes
     if not walk.faults:
         walk.faults = rng.sample(KINDS, len(KINDS))
@@ -33,7 +33,7 @@ def revive(nodes, rng, everything=False):
 
 
 def reinstall(walk, rng):
-    """A voter loses its state directory. Two others must remain to admit it."""
+    """Delete a voter's state directory, provided that two other voters remain to admit it again."""
     nodes = walk.nodes
     if len(nodes.topology.voters) > 2:
         nodes.replaced = name = rng.choice(nodes.topology.voters)

@@ -1,4 +1,4 @@
-"""The model of the data: the writes to each cell, and which of them a reader may find.
+"""The walk's data model: the writes to each cell, and which of them a read may return.
 
 A cell is 12 KiB of an array, so some cells span two raid10 chunks or bitmap chunks. It has at most
 one write in flight. A write that got no reply, or an error, may or may not have taken effect.
@@ -23,7 +23,7 @@ class Write:
     value: int
     begun_s: float
     acknowledged_s: float | None = None
-    failed: bool = False  # with an I/O error: the copies may differ, as in md
+    failed: bool = False  # After an I/O error the copies may differ, as in md.
 
 
 class Cell:
@@ -42,14 +42,14 @@ class Cell:
         return struct.pack("=Q", self.offset << 32 | value) * (CELL_BYTES // 8)
 
     def values_in(self, data):
-        """The writes that the data come from: several if a write was torn."""
+        """Return the values of the writes that produced `data`. A torn write gives several."""
         return {
             word & 0xFFFFFFFF if word == 0 or word >> 32 == self.offset else GARBAGE
             for word in set(memoryview(data).cast("Q"))
         }
 
     def since(self, moment_s):
-        """The last write that was acknowledged before that moment, and all later ones."""
+        """Return the last write that was acknowledged before `moment_s`, and all later writes."""
         found = []
         for write in reversed(self.writes):
             found.append(write)
@@ -58,7 +58,7 @@ class Cell:
         return found
 
     def problem(self, found, begun_s):
-        """Why a read that began at that moment must not find these values; '' if it may."""
+        """Explain why a read that began at `begun_s` must not return `found`, or return ""."""
         allowed = {write.value for write in self.since(begun_s)}
         if found <= allowed:
             return ""
@@ -70,7 +70,7 @@ class Cell:
 
 
 def spread(size_bytes, rng):
-    """Cells at random places all over an array."""
+    """Return `CELLS` cells at random offsets, spread evenly over an array."""
     stride = size_bytes // CELLS // BLOCK_BYTES * BLOCK_BYTES
     return [
         Cell(number, number * stride + rng.randrange(0, stride - CELL_BYTES, BLOCK_BYTES))
@@ -79,7 +79,7 @@ def spread(size_bytes, rng):
 
 
 def snapshot_problem(cells, found, requested_s):
-    """Why `found`, the values of each cell, is not one point in time after `requested_s`."""
+    """Explain why the cell values `found` are not one point in time after `requested_s`."""
     held = [
         write.begun_s
         for cell, values in zip(cells, found, strict=True)

@@ -1,8 +1,8 @@
-"""The commands that the walk chooses from: mostly what makes sense now, sometimes anything.
+"""The moves of the walk: commands, weighted by how much sense they make in the current state.
 
-Each function yields the moves for some verbs. A verb that changes something must have one, a place
-in `disasters.py`, or a reason in `EXCLUDED`. No move may ask for a loss of data, for the model
-excuses none.
+Each function yields the moves for some verbs. Every verb that changes something must have a move,
+be issued by `disasters.py`, or have a reason in `EXCLUDED`. No move may request a loss of data,
+because the model tolerates none.
 """
 
 from typing import NamedTuple
@@ -17,11 +17,11 @@ EXCLUDED = {
     Verb.FENCE_DRILL: "nothing here can fence a process that lives; the walk freezes nodes instead",
 }
 ANYWAY = 0.05
-"""The weight of a move that makes no sense now, and should be refused."""
+"""The base weight of every move, so that the walk also tries commands that should be refused."""
 HANDOVERS = (Verb.CREATE, Verb.RELEASE, Verb.ADOPT)
-"""Between their start and their end, the cluster may not know the array."""
+"""While one of these verbs is in progress, the cluster may not know the array."""
 DESTRUCTIVE = (*HANDOVERS, Verb.ERASE)
-"""Safe only while their arguments describe the array, so nothing else may change it meanwhile."""
+"""These verbs destroy data if their arguments are stale, so no other change may run beside them."""
 
 
 class Move(NamedTuple):
@@ -32,7 +32,7 @@ class Move(NamedTuple):
 
 
 class View:
-    """An array as some node has just reported it."""
+    """An array's latest reported state, with helpers that choose the arguments of a move."""
 
     def __init__(self, nodes, array, detail, rng):
         self.nodes, self.array, self.detail, self.rng = nodes, array, detail, rng
@@ -107,7 +107,7 @@ def placement(view):
     start = {
         "devices": listed if view.chance(0.3) else (),
         "run": view.chance(0.5),
-        # Without the newest member, force would be a request to use a stale one.
+        # If the newest member is away, --force would ask to use a stale member and lose data.
         "force": view.chance(0.1) and not view.array.outage,
         "readonly": view.chance(0.05),
     }
@@ -167,7 +167,7 @@ def moves(view):
 
 
 def comeback(array, node):
-    """The move that returns an array which the cluster does not know, after a handover."""
+    """Return the move that recreates or re-adopts an array that the cluster no longer knows."""
     if array.handover.verb is Verb.CREATE:
         return Move(1, node, Verb.CREATE, array.handover.args)
     devices = tuple(map(str, array.released_images()))

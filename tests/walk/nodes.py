@@ -12,7 +12,7 @@ from tests.cluster.harness import Cluster
 from tests.walk.report import Violation
 
 LIMIT_S = 120.0
-"""Longest wait for anything in a cluster without faults; it usually takes a few seconds."""
+"""The timeout for any wait in a cluster without faults. Most waits take a few seconds."""
 SETTINGS = """
 [policy]
 auto_re_add = true
@@ -21,7 +21,7 @@ re_add_delay_ms = 1500
 speed_max_kib = 8192
 window_max_kib = 1024
 """
-"""Syncs that last long enough for commands and faults to meet them."""
+"""The low speed limit makes syncs last long enough to overlap with commands and faults."""
 
 
 class Topology(NamedTuple):
@@ -38,7 +38,7 @@ TOPOLOGIES = {
 
 
 def _ports():
-    """Apart from those of the other tests, which could take the port of a killed daemon."""
+    """Yield free ports from a range of their own, so no other test takes a killed daemon's port."""
     for port in range(10_000 + os.getpid() % 900 * 10, 20_000):
         with contextlib.suppress(OSError):
             socket.create_server(("127.0.0.1", port)).close()
@@ -89,7 +89,7 @@ class Nodes(Cluster):
 
     @property
     def listening(self):
-        """The awake nodes that have finished starting; all of them if none has."""
+        """The awake nodes whose control socket is up, or all awake nodes if there are none."""
         return [name for name in self.awake if _listens(self[name].socket)] or self.awake
 
     def nbd(self, name, array):
@@ -114,7 +114,7 @@ class Nodes(Cluster):
     def await_exit(self, name):
         code = self[name].wait_end(LIMIT_S)
         self._ended(name)
-        if code not in (0, -signal.SIGTERM):  # the latter before it has installed its handler
+        if code not in (0, -signal.SIGTERM):  # SIGTERM kills a daemon that has no handler yet.
             raise Violation(f"{name} exited with {code} when asked to stop")
 
     def freeze(self, name):
@@ -139,7 +139,7 @@ class Nodes(Cluster):
         self._report.count(kind)
 
     def _ended(self, name):
-        """Save its log, which the next start would drop."""
+        """Record that the daemon has exited, and save its log before the next start drops it."""
         self.started.remove(name)
         self.frozen.discard(name)
         text = "".join(f"{json.dumps(line)}\n" for line in self[name].lines)

@@ -1,4 +1,4 @@
-"""How much a walk must have done to count. On a slow machine it takes longer to get there."""
+"""The minimum amount of work for a walk to be valid. A slow machine runs longer to reach it."""
 
 from mdcluster.control.verbs import ARGS, ChangeArgs
 from tests.walk.moves import EXCLUDED
@@ -16,7 +16,7 @@ PER_MINUTE = {
     "snapshots checked": 0.5,
 }
 EVERY_VERB_S = 900
-"""A walk of this length has been on every topology, and must have succeeded with every verb."""
+"""A walk of this length has used every topology, and must have succeeded with every verb."""
 
 
 def changes(counts):
@@ -24,7 +24,7 @@ def changes(counts):
 
 
 def shortfall(counts, seconds):
-    """What is missing for a walk of this length; empty if nothing is."""
+    """Return a line for each minimum that a walk of this length has missed."""
     wanted = {what: max(rate * seconds / 60, 1) for what, rate in PER_MINUTE.items()}
     if seconds >= EVERY_VERB_S:
         wanted |= {f"{verb} done": 1 for verb in CHANGES if verb not in EXCLUDED}

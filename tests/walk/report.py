@@ -15,7 +15,7 @@ class Report:
         self._file, self._echo = file, echo
 
     def log(self, text):
-        """One line, with the time in UTC as in the daemons' logs."""
+        """Write a line to the walk's log, with the time in UTC as in the daemons' logs."""
         now = time.time()
         line = f"{time.strftime('%H:%M:%S', time.gmtime(now))}.{int(now % 1 * 1000):03} {text}\n"
         self._file.write(line)
@@ -26,7 +26,7 @@ class Report:
         self.counts[what] += 1
 
     def violation(self, text):
-        """For other threads than the walk's own, which raises `Violation`."""
+        """Record a violation from another thread. The main thread raises it as `Violation`."""
         self.violations.append(text)
         self.log(f"VIOLATION {text}")
 

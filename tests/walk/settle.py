@@ -1,4 +1,4 @@
-"""The end of an epoch: the faults end, an administrator follows the manual, all must be well."""
+"""The end of an epoch: end all faults, repair as the manual says, and verify every array."""
 
 import time
 
@@ -46,7 +46,7 @@ def settle(walk, rng):
     faults.revive(walk.nodes, rng, everything=True)
     until(walk, "every node has a lease", lambda: has_leases(walk))
     until(walk, "every command ends", lambda: _nodes_mended(walk) and not walk.admin.pending)
-    # Compare first what the faults left: a full recovery would hide it.
+    # Compare the members before healing the arrays, because a full recovery would hide damage.
     for heal in (False, True)[: rng.choice((1, 2, 2))]:
         until(walk, "the arrays come to rest", lambda heal=heal: _rested(walk, rng, heal))
         for array in walk.arrays:
@@ -59,7 +59,7 @@ def heal_arrays(walk, rng):
 
 
 def _nodes_mended(walk):
-    """Take the actions that docs/guide/TROUBLESHOOTING.md lists; True if none is needed."""
+    """Take the node actions from docs/guide/TROUBLESHOOTING.md. Return True if none is needed."""
     waits, nodes = walk.admin.waits(), walk.nodes
     if waits is None:
         return False
@@ -81,7 +81,7 @@ def _rested(walk, rng, heal):
 
 
 def _array_mended(walk, array, rng, heal):
-    """Give the next command that the array needs; True if it needs none."""
+    """Issue the next command that the array needs. Return True if it needs none."""
     node = rng.choice(walk.nodes.awake_voters)
     detail = walk.admin.lookup(array)
     if detail == Code.NOT_FOUND and array.handover:
@@ -108,18 +108,18 @@ def _to_run(view, node):
 
 
 def _to_heal(view, node):
-    """Towards full redundancy and a bitmap."""
+    """Return the next move towards full redundancy and a bitmap, or None if none is needed."""
     detail, snapshot = view.detail, view.detail.snapshot
     if snapshot:
         if readers := [name for name in snapshot.readers if name in view.nodes.daemons]:
             return view.move(1, Verb.STOP, readers[0], array=snapshot.name)
-        # A reader that has lost its state directory is listed by its old UUID, and cannot stop it.
+        # Use force if a reader lost its state: it is listed by its old UUID and cannot stop.
         return view.move(1, Verb.REJOIN, node, array=snapshot.name, force=bool(snapshot.readers))
     if view.faulty:
         return view.move(1, Verb.READD, node, device=view.one_of(view.faulty))
     if not view.whole and not (view.spares or view.members(MemberWord.RECOVERING)):
         return view.move(1, Verb.ATTACH, node, device=view.rng.choice(view.free), force=True)
-    if view.whole and view.spares:  # they would take the role of each member that could return
+    if view.whole and view.spares:  # A spare would take a failed member's role before a re-add.
         return view.move(1, Verb.REMOVE, node, device=view.one_of(view.spares))
     if not detail.bitmap and not detail.sync:
         return view.move(1, Verb.GROW, node, bitmap="internal")
@@ -127,7 +127,7 @@ def _to_heal(view, node):
 
 
 def _at_rest(walk, array):
-    """The detail of an array that runs with nothing left to do."""
+    """Return the array's detail if it runs with no sync or wait pending, and None otherwise."""
     detail = walk.admin.detail(array)
     if not detail or not detail.running or detail.sync:
         return None
@@ -145,7 +145,7 @@ def _verify(walk, array):
 
 
 def _verified(walk, array):
-    """False if it must be tried again: a slow machine can cause an election at any time."""
+    """Verify the array. Return False to retry, as a slow machine can cause an election any time."""
     if not (detail := _at_rest(walk, array)):
         return False
     unequal = checks.unequal_chunks(array, detail)
@@ -165,7 +165,7 @@ def _verified(walk, array):
 
 
 def _health_agrees(walk, array, detail):
-    """I/O has just worked on all these nodes, so only a missing member may be a problem."""
+    """Return whether the nodes, on which I/O just worked, report no problem but "degraded"."""
     for node in detail.running:
         seen = walk.admin.query(node, Verb.DETAIL, ArrayArgs(array.name), ArrayDetail)
         if not isinstance(seen, ArrayDetail) or any(

@@ -17,7 +17,7 @@ from tests.walk.nodes import LIMIT_S, TOPOLOGIES, Nodes
 from tests.walk.settle import has_leases, settle, until
 
 COMMAND_S = 2.0
-"""After this, a command continues in the background."""
+"""How long the walk waits for a command before it lets the command continue in the background."""
 NEED_CLOSED = (Verb.STOP, Verb.DEACTIVATE, Verb.EXCLUSIVE, Verb.READONLY, Verb.RELEASE)
 OPTIONAL = (Verb.PAUSE, Verb.READONLY, Verb.ACTION, Verb.EXCLUSIVE, Verb.SHARED, Verb.REJOIN)
 FULL_COPIES = (Verb.ADD, Verb.ATTACH, Verb.GROW, Verb.CREATE, Verb.RELEASE)
@@ -44,7 +44,7 @@ class Walk(ExitStack):
         self._admission = None
 
     def _rng(self, *place):
-        """One for each step, so that a step which timing has changed does not shift the rest."""
+        """Return a generator per step, so that timing in one step does not shift later choices."""
         return random.Random(f"{self._seed} {place}")
 
     def begin(self):
@@ -71,10 +71,10 @@ class Walk(ExitStack):
             self.nodes.replaced, self._admission = "", None
 
     def epoch(self, enough):
-        """Some dozens of steps, fewer if `enough()` says so."""
+        """Take 40 to 89 random steps, or fewer once `enough()` is true, and then settle."""
         self._epochs += 1
         rng = self._rng(self._epochs)
-        # Leaving out some verbs lets the others build states that they would undo.
+        # Make some verbs rare, so that the others can build up states that these verbs would undo.
         rare = rng.sample(OPTIONAL, 2) + list(FULL_COPIES) * (rng.random() < 0.5)
         if self._epochs > 1 and (rng.random() < 0.1 or not self.report.counts["admit done"]):
             faults.reinstall(self, rng)
@@ -92,7 +92,7 @@ class Walk(ExitStack):
         self.check_running()
 
     def _disasters(self, rng):
-        """Each at the first chance, and sometimes after that."""
+        """Stage each disaster at the first opportunity, and at random after that."""
         for disaster, count in (
             (disasters.fork_and_resolve, f"{Verb.RESOLVE_FORK} done"),
             (disasters.forced_start, "forced starts"),
@@ -113,7 +113,7 @@ class Walk(ExitStack):
         check_anytime(self, array)
 
     def _may_strike(self, rng):
-        """Mostly one fault at a time, or the cluster would seldom have a quorum."""
+        """Return whether to inject a fault. Overlapping faults are rare, to keep a quorum."""
         status = self.admin.status(self.nodes.awake_voters[0])
         self.writer = status.writer if status else ""
         whole = len(self.nodes.listening) == len(self.nodes.daemons)
@@ -149,7 +149,7 @@ class Walk(ExitStack):
         return move.weight * (0.03 if move.verb in rare else 1)
 
     def _inspect(self, array, move, rng):
-        """Requests that change nothing, and must not crash in any state."""
+        """Send read-only requests, which must not crash in any state of the cluster."""
         node = rng.choice(self.nodes.listening)
         if rng.random() < 0.15:
             self.admin.dry_run(*move[1:])
@@ -167,7 +167,7 @@ class Walk(ExitStack):
             time.sleep(0.15)
         if with_fault or move.verb is Verb.SPLIT:
             self.clients.burst(array, 0.5)
-        # From 2 to 250 ms into the command, so that faults meet each of its phases.
+        # Inject the fault 2 to 250 ms into the command, so that faults hit each of its phases.
         wait_s = 10 ** rng.uniform(-2.7, -0.6) if with_fault else COMMAND_S
         command = self.issue(*move[1:], array=array, wait_s=wait_s)
         if with_fault:
@@ -177,12 +177,12 @@ class Walk(ExitStack):
         array.quiet = False
 
     def issue(self, node, verb, args, array=None, wait_s=LIMIT_S):
-        """Give a command, and note what it allows from now on."""
+        """Send a command, and record the facts about it that later checks and moves need."""
         if verb is Verb.SPLIT:
             array.splits[args["name"]] = time.monotonic()
         if args.get("migrate"):
             array.migrating = True
-        if verb is Verb.CONTINUE_WITHOUT:  # the peer must stay down until it is answered
+        if verb is Verb.CONTINUE_WITHOUT:  # The peer must stay down until the command is answered.
             wait_s = LIMIT_S
         command = self.admin.change(node, verb, args, wait_s)
         if verb in DESTRUCTIVE:

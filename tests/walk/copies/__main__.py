@@ -43,7 +43,7 @@ def walk_round(folder, seed, report, end_s, python):
         for number in range(ROUND_STEPS):
             if time.monotonic() > end_s:
                 break
-            # Each step has its own random numbers, so that timing does not shift the later ones.
+            # Each step has its own generator, so that timing does not shift later choices.
             steps.rng = rng = random.Random(f"{seed} {number}")
             (step,) = rng.choices(list(WEIGHTS), WEIGHTS.values())
             report.log(f"--- {step.__name__}")
@@ -57,8 +57,8 @@ def walk_round(folder, seed, report, end_s, python):
 
 
 def walk(base, seed, end_s, python):
-    """One new cluster after the other. Returns the counts, and the violation of each failed one."""
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the daemons in that case too
+    """Walk fresh clusters until `end_s`. Return the counts and each failed cluster's violation."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # SIGTERM must stop the daemons too.
     counts, violations, number = Counter(), [], 0
     while time.monotonic() < end_s:
         number += 1

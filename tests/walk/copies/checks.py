@@ -1,4 +1,4 @@
-"""The rules that hold after every step. The model has the one about the last copy."""
+"""The checks after every step of the copy walk. `Model.check` has the rule about the last copy."""
 
 from mdcluster.control.arrays import ArrayDetail, Health, MemberWord
 from mdcluster.control.verbs import ArrayArgs, Verb
@@ -20,7 +20,7 @@ def check_all(rig, rng):
 
 
 def _damage_is_noticed(rig):
-    """An overwritten member is out. If none is intact, the array says so."""
+    """Return whether overwritten members are failed or, if no member is intact, reported."""
     detail = rig.detail()
     in_sync = rig.members(detail, MemberWord.IN_SYNC)
     if not (detail.serving and any(disk.damaged for disk in in_sync)):
@@ -35,17 +35,17 @@ def _damage_is_noticed(rig):
 
 
 def check_reads(rig, node, blocks=range(BLOCKS)):
-    """A read returns the block's data. It may fail only if no member in sync has that."""
+    """Check that reads return the right data, and fail only if no in-sync member has the block."""
     before = rig.detail()
     in_sync = rig.members(before, MemberWord.IN_SYNC)
     if any(disk.damaged for disk in in_sync):
-        return  # a last copy, which has been reported
+        return  # The damaged member is the last copy, and the array has reported that.
     holders = rig.model.holders()
     for block, data in rig.read(node, blocks, times=len(in_sync)):
         if data is not None:
             rig.model.check_read(block, data, node)
         elif holders[block] & {disk.name for disk in in_sync} and not rig.lost_paths:
-            # The node may be about to apply the end of a recovery.
+            # Retry, because the node may not yet have applied the end of a recovery.
             rig.until(
                 f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
                 lambda block=block: (block, None) not in rig.read(node, [block]),
@@ -55,7 +55,7 @@ def check_reads(rig, node, blocks=range(BLOCKS)):
 
 
 def check_superblocks(rig, blocks):
-    """A cluster that is rebuilt from the disks alone finds these acknowledged writes."""
+    """Check that each member that the superblocks alone call current has these written blocks."""
     uuid = rig.detail().uuid
     found = [(disk, disk.superblock) for disk in rig.disks if not disk.damaged]
     found = [(disk, one) for disk, one in found if one and str(one.set_uuid) == uuid]

@@ -1,4 +1,4 @@
-"""An administrator who knows nothing, and runs the first cure that `--why` or a refusal prints."""
+"""A simulated administrator who blindly runs the first cure that `--why` or a refusal prints."""
 
 import json
 import subprocess
@@ -16,18 +16,18 @@ from tests.walk.report import Violation
 LIMIT_S = 60.0
 LOOK_S = 0.3
 TRIES_MAX = 3
-"""A cure may meet a change of the state, or a refusal that says to try again."""
+"""A cure may need retries, because the state can change or a refusal can say to try again."""
 
 
 class Administrator:
-    """new_disk: returns an empty disk that is no member."""
+    """The follower of cures. `new_disk` is a function that returns an empty non-member disk."""
 
     def __init__(self, rig, new_disk):
         self._rig, self._new_disk = rig, new_disk
         self._tries = Counter()
 
     def restore_health(self):
-        """Until every node exits with 0. False if only a cure that loses data is left."""
+        """Run cures until every node is healthy. Return False if the next cure would lose data."""
         rig, end_s, before = self._rig, time.monotonic() + LIMIT_S, None
         while any(exit_codes(rig, node)[1] for node in rig.nodes.awake):
             problems = self._problems()
@@ -35,7 +35,7 @@ class Administrator:
                 raise Violation(f"no cure: {problems}")
             self._act_as_application(problems)
             cure = next((wait.cures[0] for wait in problems if wait.cures), None)
-            if cure and cure == before:  # it has lasted
+            if cure and cure == before:  # Follow a cure only if two polls in a row recommend it.
                 if cure.risky:
                     return False
                 self.follow(cure)
@@ -46,14 +46,14 @@ class Administrator:
         return True
 
     def _problems(self):
-        """The worst first. `--why` also scans the disks, on which the cures depend."""
+        """Return the problems, worst first. `--why` runs first to rescan the disks for cures."""
         admin, node = self._rig.admin, self._rig.nodes.awake[0]
         admin.query(node, Verb.WHY, NoArgs())
         status = admin.status(node)
         return status.problems if status else ()
 
     def _act_as_application(self, problems):
-        """Two problems end by I/O, which no command does."""
+        """Write to the array to clear unreadable ranges and failed requests, as no command does."""
         rig, causes = self._rig, {wait.cause for wait in problems}
         detail = rig.detail()
         if "unreadable" in causes:
@@ -85,7 +85,7 @@ class Administrator:
                 return
 
     def _run(self, node, words):
-        """The refusal, if any."""
+        """Run a command of a cure on this node, and return its refusal or None."""
         rig = self._rig
         command = [sys.executable, "-m", f"mdcluster.tools.{words[0]}", *words[1:], "--json"]
         command.append(f"--socket={rig.nodes[node].socket}")

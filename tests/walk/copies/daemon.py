@@ -1,10 +1,10 @@
-"""`mdclusterd` with faults below its system calls, so that any release can run under them.
+"""`mdclusterd` with faults injected into its `os` calls, which works with any release.
 
-* A read fails if it meets a sector that holds `BAD`. A write therefore repairs the sector.
+* A read fails if it includes a sector that holds `BAD`. A write therefore repairs the sector.
 * While the file `lost-IMAGE` is beside the node's settings, the node cannot reach that image.
 * While the file `slow-IMAGE` is there, each access to that image takes `SLOW_S` longer.
-* If the file `zero-IMAGE` is there, someone zeroes that image just before a sync reads it.
-  The image is slow from then on, as a busy disk is.
+* If the file `zero-IMAGE` is there, that image is zeroed just before a sync reads it.
+  The image is slow from then on, like a busy disk.
 * If the file `stall` is there, it holds a number N. The daemon stops itself (SIGSTOP) just before
   its Nth metadata write from now.
 """
@@ -89,6 +89,6 @@ if __name__ == "__main__":
     from mdcluster.daemon import main
     from mdcluster.md import aio
 
-    aio.Contexts.take = lambda _: None  # a batch would bypass the calls above
+    aio.Contexts.take = lambda _: None  # Disable AIO, which would bypass the patched calls.
     install(Path(sys.argv[sys.argv.index("--config") + 1]).parent)
     sys.exit(main.main())

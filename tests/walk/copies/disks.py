@@ -1,4 +1,4 @@
-"""Tiny member images, and what other people do to them."""
+"""The copy walk's small member images, and the damage that it can do to them."""
 
 import os
 import struct
@@ -13,17 +13,17 @@ DATA_OFFSET_BYTES = 4 * MIB
 SIZE_BYTES = 2 * MIB
 IMAGE_BYTES = DATA_OFFSET_BYTES + SIZE_BYTES
 BLOCKS = 64
-"""More than the list of unreadable ranges holds. Two share a bitmap chunk."""
+"""More blocks than the list of unreadable ranges can hold. Each bitmap chunk has two of them."""
 BAD_BLOCK = BAD.ljust(512, b"?") * (BLOCK_BYTES // 512)
 
 
 def offset_of(block):
-    """In the array. The last block ends with the disk, where a partition table has its backup."""
+    """Return the block's array offset. The last block ends the disk, where GPT keeps its backup."""
     return (block + 1) * SIZE_BYTES // BLOCKS - BLOCK_BYTES
 
 
 def partition_table(size_bytes):
-    """A GPT, as offsets and contents."""
+    """Return a GPT partition table as pairs of offset and content."""
     sectors = size_bytes // 512
     entries = (b"t" * 16 + b"u" * 16 + struct.pack("<3Q", 2048, 4000, 0)).ljust(16384, b"\0")
 
@@ -53,12 +53,12 @@ FOREIGN_WRITES = {
 class Disk:
     def __init__(self, path):
         self.path, self._images = path, path.parent
-        self.backup = None  # its event count and content at some earlier time
-        self.damaged = False  # someone else wrote to it, and it has not been a new member since
-        self.former_uuid = ""  # as a member, before that
+        self.backup = None  # the disk's event count and content at some earlier time
+        self.damaged = False  # True from a foreign write until the disk becomes a new member
+        self.former_uuid = ""  # the disk's member UUID before the foreign write
 
     def note_new_member(self, before):
-        """A recovery ends the damage of a disk that has become a new member since `before`."""
+        """Clear `damaged` if the disk is a new member, compared with the superblock `before`."""
         after = self.superblock
         if after and (not before or before.device_uuid != after.device_uuid):
             self.damaged = False
@@ -75,7 +75,7 @@ class Disk:
         return self.path.parent != self._images
 
     def unplug(self):
-        """It goes where no daemon looks, and what the daemons have open fails."""
+        """Move the image out of the daemons' sight, and make I/O on their open files fail."""
         self._move(self._images.parent / self.name)
 
     def plug_in(self, name):
@@ -84,7 +84,7 @@ class Disk:
     def _move(self, path):
         with self.path.open("rb") as file:
             self.path.unlink()
-            time.sleep(0.05)  # A write that has begun still lands.
+            time.sleep(0.05)  # Let a write that has already begun reach the image.
             staged = self._images.parent / "moving"
             staged.write_bytes(file.read())
         self.path = staged.rename(path)
@@ -104,5 +104,5 @@ class Disk:
                 os.pwrite(file.fileno(), data, offset)
 
     def spoil(self, block):
-        """Its data is gone, and reads of it fail until it is written."""
+        """Destroy the block's data. Reads of the block fail until it is written again."""
         self.write((DATA_OFFSET_BYTES + offset_of(block), BAD_BLOCK))

@@ -1,4 +1,4 @@
-"""The health tests against the truth: what works, and which disks are there."""
+"""Checks of the health tests' exit codes against actual I/O and the real state of the disks."""
 
 from mdcluster.control.arrays import ArrayDetail, MemberWord
 from mdcluster.control.verbs import ArrayArgs, Verb
@@ -8,11 +8,11 @@ from tests.walk.copies.disks import BLOCKS
 from tests.walk.report import Violation
 
 NOTICE_S = 10.0
-"""Evidence takes two or three seconds, and the machine may be slow."""
+"""How long a fault may go unreported. Detection takes 2 to 3 s, and the machine may be slow."""
 
 
 def exit_codes(rig, node):
-    """Of `--detail --test` and `--cluster --test`."""
+    """Return the exit codes that `--detail --test` and `--cluster --test` give on this node."""
     detail = rig.admin.query(node, Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail)
     status = rig.admin.status(node)
     return (
@@ -22,7 +22,7 @@ def exit_codes(rig, node):
 
 
 def check_health(rig, rng, *, writes=False):
-    """Exit code 0 promises working I/O and redundancy. Failing I/O must give 2 on its node."""
+    """Check that exit code 0 implies working I/O and redundancy, and that failing I/O gives 2."""
     block, last = rng.randrange(BLOCKS // 2), [""]
 
     def reports_are_true():
@@ -55,7 +55,7 @@ def _io_works(rig, node, block, writes):
 
 
 def _weakness(rig, detail, runners):
-    """Why the loss of one member could lose data. Nobody can know of an untouched bad sector."""
+    """Explain why the array lacks redundancy. Bad sectors are ignored, as they may be unread."""
     in_sync = rig.members(detail, MemberWord.IN_SYNC)
     if len(in_sync) < 2:
         return f"only {in_sync} is in sync"

@@ -1,4 +1,4 @@
-"""What each block must hold, and where its good copies are."""
+"""The copy walk's data model: the allowed contents of each block, and where its good copies are."""
 
 import itertools
 
@@ -22,16 +22,16 @@ def describe(data):
 
 
 class Model:
-    """Copies are counted on the images themselves, and in the files that the nodes have saved."""
+    """The data model. It finds copies on the images and in the nodes' `overwritten/` files."""
 
     def __init__(self, disks, state_dirs):
         self._disks, self._state_dirs = disks, state_dirs
         self._serials = itertools.count(1)
-        self.allowed = [set() for _ in range(BLOCKS)]  # empty: the administrator has given it up
+        self.allowed = [set() for _ in range(BLOCKS)]  # An empty set means an accepted loss.
         self._holders = [set() for _ in range(BLOCKS)]
 
     def begin_write(self, block, like_filler=False):
-        """The data to write. Until `acknowledged`, the block may hold it or the data before."""
+        """Return new data for a block. Until `acknowledged`, the old data is still allowed too."""
         data = f"block {block:5} write {next(self._serials):13} ".encode() * (BLOCK_BYTES // 32)
         data = filler(block) if like_filler else data
         if self.allowed[block]:
@@ -43,18 +43,18 @@ class Model:
         self._holders[block] = {"the acknowledged write"}
 
     def give_up(self, blocks=range(BLOCKS)):
-        """The administrator has confirmed the loss of these."""
+        """Stop checking these blocks, because the administrator has confirmed their loss."""
         for block in blocks:
             self.allowed[block], self._holders[block] = set(), set()
 
     def holders(self):
-        """For each block, the names of the disks and files with a good copy."""
+        """Return, for each block, the names of the disks and files that have a good copy."""
         found = [set() for _ in range(BLOCKS)]
         for disk in self._disks:
             for block, data in enumerate(disk.blocks()):
                 if data in self.allowed[block]:
                     found[block].add(disk.name)
-        # A file is saved before the disk is overwritten, so the files are read last.
+        # A node saves the file before it overwrites the disk, so the files must be read last.
         for path in (p for folder in self._state_dirs for p in folder.glob("overwritten/[!.]*")):
             first, content = int(path.name.split(".")[1]), path.read_bytes()
             for block in range(BLOCKS):
@@ -64,7 +64,7 @@ class Model:
         return found
 
     def check(self):
-        """Only a fault may take the last good copy of a block."""
+        """Raise `Violation` if a block has lost its last good copy other than by a fault."""
         before, self._holders = self._holders, self.holders()
         for block in range(BLOCKS):
             if before[block] and not self._holders[block]:

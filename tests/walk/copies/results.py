@@ -1,4 +1,4 @@
-"""What must hold, on every node concerned, once a command has succeeded."""
+"""The postconditions of successful commands, checked on every node concerned."""
 
 from mdcluster.control.arrays import ArrayDetail, MemberWord
 from mdcluster.control.verbs import ArrayArgs, Verb
@@ -13,7 +13,7 @@ def check_result(rig, node, command):
 
 
 def _on_runners(rig):
-    """The array as each node that runs it has applied it."""
+    """Return the array's detail from each awake node that runs the array."""
     nodes = [node for node in rig.detail().running if node in rig.nodes.awake]
     found = (rig.admin.query(n, Verb.DETAIL, ArrayArgs(rig.name), ArrayDetail) for n in nodes)
     return [detail for detail in found if isinstance(detail, ArrayDetail)]
@@ -24,7 +24,7 @@ def _has(rig, detail, args, *states):
 
 
 def _everywhere(holds):
-    """holds: takes the array and the command's arguments."""
+    """Return a check that `holds(detail, args)` is true on the writer and each running node."""
     return lambda rig, node, args: all(holds(x, args) for x in (rig.detail(), *_on_runners(rig)))
 
 
@@ -35,7 +35,7 @@ def _failed(rig, node, args):
 
 def _removed(rig, node, args):
     if args["device"] == "faulty":
-        return True  # another member may fail at any time
+        return True  # Nothing can be checked, because another member may fail at any time.
     return not any(_has(rig, one, args) for one in (rig.detail(), *_on_runners(rig)))
 
 
@@ -70,7 +70,7 @@ def _grown(rig, node, args):
 
 
 def _replaced(rig, node, args):
-    """A small copy may be over already."""
+    """Return whether the replacement has begun, or has already finished on this small array."""
     has_begun = _everywhere(lambda detail, _: any(m.replacement for m in detail.members))
     return has_begun(rig, node, args) or rig.within(10, lambda: _failed(rig, node, args))
 

@@ -1,4 +1,4 @@
-"""Three daemons, one small mirror and its disks: commands, I/O and waiting."""
+"""The copy walk's test rig: three daemons and one small mirror, with helpers to drive them."""
 
 import asyncio
 import sys
@@ -30,7 +30,7 @@ class Rig(ExitStack):
     name = "r"
 
     def __init__(self, base, report, python=None):
-        """python: the command that runs another release's modules."""
+        """Start the daemons. `python` is the command that runs another release's code, if any."""
         super().__init__()
         self.report, self.prints_cures = report, python is None
         self.nodes = self.enter_context(
@@ -46,10 +46,10 @@ class Rig(ExitStack):
             self.nodes.start(name)
         self.until("the first election", lambda: has_leases(self))
 
-    # --- waiting -----------------------------------------------------------------------------
+    # --- waiting for the cluster -------------------------------------------------------------
 
     def within(self, seconds, attempt, daemons_live=True):
-        """Its first true result, or None."""
+        """Repeat `attempt` and return its first true result, or None after the timeout."""
         end_s = time.monotonic() + seconds
         while not (result := attempt()):
             if daemons_live:
@@ -66,7 +66,7 @@ class Rig(ExitStack):
         raise Violation(f"no progress: {what}; why: {self.admin.waits()}")
 
     def detail(self):
-        """As the writer has it; None if the cluster has no such array."""
+        """Return the writer's detail of the array, or None if the cluster has no such array."""
 
         def answer():
             found = self.admin.lookup(self)
@@ -88,10 +88,10 @@ class Rig(ExitStack):
 
         return self.until("a writer is elected", named)
 
-    # --- members -----------------------------------------------------------------------------
+    # --- members and their paths -------------------------------------------------------------
 
     def members(self, detail, *states):
-        """The disks of the members in these states. An overwritten one by its former UUID."""
+        """Return the disks of the members in these states (default: all), even if overwritten."""
         chosen = [m for m in detail.members if m.state in states or not states]
         paths = {m.path or m.former_path for m in chosen}
         uuids = {m.uuid for m in chosen}
@@ -112,7 +112,7 @@ class Rig(ExitStack):
         return self.nodes[node].base / f"lost-{disk}" in self.lost_paths
 
     def listed(self):
-        """The blocks that are listed as unreadable."""
+        """Return the blocks that the array lists as unreadable."""
         spans = self.detail().unreadable
         firsts = {block: sectors_of(block)[0] for block in range(BLOCKS)}
         return [b for b, first in firsts.items() if any(0 <= first - lo < n for lo, n in spans)]
@@ -130,7 +130,7 @@ class Rig(ExitStack):
         return self.admin.change(node, verb, args, wait_s)
 
     def run(self, node, verb, /, **args):
-        """The command, once it has ended."""
+        """Send a command, wait for it to end, and check its postcondition if it succeeded."""
         command = self.send(node, verb, **args)
         if command.is_alive():
             raise Violation(f"no progress: {command.name} waits: {command.waiting}")
@@ -142,7 +142,7 @@ class Rig(ExitStack):
         return self.run(node, verb, **args).outcome == DONE
 
     def _session(self, node, work):
-        """It ends early if the node does not serve the array, or a request hangs."""
+        """Run `work` with an NBD client on this node. An NBD error or timeout ends it silently."""
 
         async def run():
             client = await NbdClient.connect(self.nodes.nbd(node, self.name), timeout_s=IO_S)
@@ -155,7 +155,7 @@ class Rig(ExitStack):
             asyncio.run(run())
 
     def size_bytes(self, node):
-        """As applications see it there; 0 if the node does not serve the array."""
+        """Return the size of the node's NBD export, or 0 if the node does not serve the array."""
 
         async def work(client):
             found.append(client.size_bytes)
@@ -179,7 +179,7 @@ class Rig(ExitStack):
         return written
 
     def read(self, node, blocks=range(BLOCKS), times=1):
-        """(block, data) of each read that was answered; the data of a failed one is None."""
+        """Return (block, data) for each answered read. `data` is None if the read failed."""
 
         async def one(client, block):
             try:

@@ -1,6 +1,7 @@
-"""The faults, commands and mistakes of the copy walk. Each returns False if it does not apply.
+"""The steps of the copy walk: faults, commands and operator errors.
 
-A step gives up blocks in the model only where the product has asked or said what would be lost.
+A step returns False if it does not apply. It accepts a loss of blocks in the model only where
+mdcluster has asked for confirmation or announced the loss.
 """
 
 import os
@@ -36,13 +37,13 @@ class Steps:
         self.rig, self.rng, self.model = rig, rng, rig.model
         self.mirrors = rng.choice((2, 2, 3))
         self.exclusive = rng.random() < 0.6
-        self.like_filler = set()  # blocks to which such data was written
+        self.like_filler = set()  # blocks written with data that looks like a lost sector's filler
 
     # --- helpers -----------------------------------------------------------------------------
 
     @property
     def node(self):
-        """Where a command is typed: mostly where the array runs."""
+        """A random node for the next command, preferably one that runs the array."""
         detail, awake = self.rig.detail(), self.rig.nodes.awake
         return self.rng.choice(
             [n for n in (detail.running if detail else ()) if n in awake] or awake
@@ -55,7 +56,7 @@ class Steps:
         return self.rig.members(self.rig.detail(), *states)
 
     def pick(self, disks):
-        """One of these; sometimes, or if there is none, any disk."""
+        """Choose one of `disks`. Sometimes, or if there are none, choose any disk of the rig."""
         return self.rng.choice(disks if disks and self.rng.random() < 0.85 else self.rig.disks)
 
     def outsiders(self):
@@ -94,7 +95,7 @@ class Steps:
         return self.does(Verb.ASSEMBLE, scope="node" if self.exclusive else None, **args)
 
     def rewrite(self, blocks=range(BLOCKS), *, may_be_filler=False):
-        """After a confirmed loss. Unless that was said too, filler must not pass for data."""
+        """Rewrite lost blocks. Unless `may_be_filler`, first check that no read returns filler."""
         rig, suspect = self.rig, [b for b in blocks if filler(b) not in self.model.allowed[b]]
         self.model.give_up(blocks)
         self.rest()
@@ -102,7 +103,7 @@ class Steps:
             checks.check_reads(rig, self.node, [b for b in suspect if b not in self.like_filler])
         rig.write(self.node, blocks)
 
-    # --- the array as a whole ----------------------------------------------------------------
+    # --- creating and healing the array ------------------------------------------------------
 
     def create(self, disks):
         args = {"name": self.rig.name, "level": 1, "raid_disks": len(disks), "run": True}
@@ -118,7 +119,7 @@ class Steps:
         )
 
     def start_anew(self):
-        """With empty disks."""
+        """Erase all disks, create the array again and write every block."""
         rig = self.rig
         rig.restore_paths()
         if rig.detail():
@@ -133,7 +134,7 @@ class Steps:
         self.rewrite()
 
     def heal(self):
-        """Start the array, and do what the cluster says until it is healthy."""
+        """Start the array, and follow the recommended cures until it is healthy."""
         rig = self.rig
         rig.restore_paths()
         if not self.intact():
@@ -173,10 +174,10 @@ class Steps:
             self.rig.write(self.node, listed)
         return False
 
-    # --- I/O ---------------------------------------------------------------------------------
+    # --- application writes ------------------------------------------------------------------
 
     def write(self):
-        """Often beside a bad sector, so that its bitmap chunk is dirty."""
+        """Write a few blocks, often next to a bad sector to dirty that sector's bitmap chunk."""
         bad = [
             b
             for disk in self.members(IN_SYNC)
@@ -189,7 +190,7 @@ class Steps:
         return bool(written)
 
     def write_like_filler(self):
-        """As when an extracted image is restored."""
+        """Write data that looks like a lost sector's filler, as a restored image can contain."""
         block = self.rng.randrange(BLOCKS - 1)
         bad = any(disk.blocks()[block] == BAD_BLOCK for disk in self.rig.disks)
         if bad or not self.rest() or self.listed():
@@ -197,10 +198,10 @@ class Steps:
         self.like_filler.add(block)
         return bool(self.rig.write(self.node, [block], like_filler=True))
 
-    # --- faults ------------------------------------------------------------------------------
+    # --- faults of disks and nodes -----------------------------------------------------------
 
     def bad_sectors(self):
-        """Not where data looks like filler: in a listed range, nothing can tell the two apart."""
+        """Add bad sectors. Skip blocks that look like filler, as they would pass for lost data."""
         disk = self.pick(self.members(IN_SYNC))
         count = self.rng.choice((1, 1, 1, 2, 3, 8, UNREADABLE_MAX + 4))
         blocks = sorted(set(self.rng.sample(range(BLOCKS), count)) - self.like_filler)
@@ -217,7 +218,7 @@ class Steps:
         return True
 
     def foreign_write(self):
-        """It may race with the repair of bad sectors, which runs in the background."""
+        """Overwrite a disk from outside the cluster. This may race with a background repair."""
         disk = self.pick(self.members())
         if self.rig.lost_paths or not self.rest():
             return False
@@ -237,7 +238,7 @@ class Steps:
         return True
 
     def lose_path(self):
-        """Often the writer's, which need not run an exclusive array."""
+        """Cut one node's path to a disk, often the writer's, which may not be running the array."""
         rig = self.rig
         if self.exclusive and self.rng.random() < 0.7:
             self.transfer()
@@ -246,7 +247,7 @@ class Steps:
         rig.lose_path(
             self.rng.choice((rig.writer(), self.node)), disks[0] if disks else rig.disks[0]
         )
-        # If no node that runs the array reaches the survivor, a failure waits for the path.
+        # --fail may wait for the path, if no node that runs the array reaches the surviving member.
         failing = disks[1:] if self.rng.random() < 0.6 else ()
         sent = [rig.send(self.node, Verb.FAIL, REST_S, device=str(disk.path)) for disk in failing]
         self.write()
@@ -254,7 +255,7 @@ class Steps:
         rig.until("the failures end", lambda: not any(x.is_alive() for x in sent))
 
     def _in_any_state(self, harm, undo):
-        """A fault that lasts until the health tests have shown it."""
+        """Inject a fault, sometimes while stopped or paused, until the health tests show it."""
         if not self.rest() or self.intact() != self.members(IN_SYNC):
             return False
         verb = self.rng.choice((None, None, Verb.STOP, Verb.PAUSE))
@@ -269,7 +270,7 @@ class Steps:
         return True
 
     def unplug(self):
-        """The disk returns as a new device, often under another name."""
+        """Unplug a member. The disk returns as a new device, often under another name."""
 
         def plug_in():
             (disk,) = (one for one in self.rig.disks if one.is_unplugged)
@@ -284,7 +285,7 @@ class Steps:
         return self._in_any_state(lambda disk: rig.lose_path(node, disk), rig.restore_paths)
 
     def shut_down(self):
-        """Often while a node that runs the array hangs."""
+        """Run --shutdown, often while a node that runs the array is frozen."""
         rig, nodes, node = self.rig, self.rig.nodes, self.node
         if not self.rest():
             return False
@@ -319,7 +320,7 @@ class Steps:
         self.rig.until("the node answers", lambda: self.rig.admin.status(node))
 
     def stalled(self, verb, meanwhile, write, /, **args):
-        """The writer freezes in that write of the command; the others go on if they can."""
+        """Freeze the writer at the command's Nth metadata write (`write`), and run `meanwhile`."""
         rig, writer = self.rig, self.rig.writer()
         others = [node for node in rig.nodes.awake if node != writer]
         node = self.node if self.node in others else self.rng.choice(others)
@@ -367,7 +368,7 @@ class Steps:
         self.stalled(Verb.ADD, meanwhile, write, device=str(disk.path), force=True)
         return True
 
-    # --- commands and mistakes ---------------------------------------------------------------
+    # --- commands and operator errors --------------------------------------------------------
 
     def fail(self):
         return self.does(Verb.FAIL, device=str(self.pick(self.members(IN_SYNC)).path))
@@ -394,7 +395,7 @@ class Steps:
         return self.stop() and self.start()
 
     def force_start(self):
-        """--force confirms a loss only if no member in sync is intact."""
+        """Assemble with --force, which confirms a loss only if no in-sync member is intact."""
         if self.rig.detail().running and not self.stop():
             return False
         intact, in_sync = self.intact(), self.members(IN_SYNC)
@@ -417,7 +418,7 @@ class Steps:
         return done
 
     def zero_superblock(self):
-        """Of a stopped array, often on the wrong disk, and then --create to undo that."""
+        """Erase a superblock, often the wrong disk's, and use --create if that ends the array."""
         if self.rng.random() < 0.7 and not self.stop():
             return False
         intact, disk = self.intact(), self.pick(self.members())
@@ -433,7 +434,7 @@ class Steps:
         return self.start_anew()
 
     def create_over(self):
-        """The data stays if a current member is among the disks."""
+        """Create the array again on random disks. The data must survive if any is current."""
         if not self.stop():
             return False
         intact = self.intact()
@@ -451,7 +452,7 @@ class Steps:
         return True
 
     def shrink_and_grow(self):
-        """The administrator gives up what is cut off."""
+        """Halve the array and grow it back. Only the blocks that were cut off may be lost."""
         cut_off = range(BLOCKS // 2, BLOCKS)
         if not (self.rest() and self.does(Verb.GROW, size_sectors=SIZE_BYTES // 1024)):
             return False
@@ -490,7 +491,7 @@ class Steps:
         return self.rewrite(listed, may_be_filler=True)
 
     def used_by_mdadm(self, command):
-        """Once the release is done, the disks are no longer the cluster's to write to."""
+        """Overwrite the released disks' superblocks. Return a check that no node writes later."""
         if command.outcome != DONE:
             return lambda: None
         fronts = {disk: disk.path.read_bytes()[:DATA_OFFSET_BYTES] for disk in self.rig.disks}
