@@ -1,4 +1,4 @@
-"""Scenes for stops on single nodes and for arrays without bitmaps; see scenes.py."""
+"""Fault scripts for array stops and bitmap changes. `scenes.py` explains how they are run."""
 
 from mdcluster.core.model import BitmapMode, SetBitmap, StopArray
 from tests.sim.disks import BLOCK_SECTORS
@@ -6,7 +6,7 @@ from tests.sim.scenes import _others, _writer
 
 
 def stop_while_mounted(run):
-    """A stop on all nodes, while one has the array mounted."""
+    """An administrator stops the array on all nodes while one node has it mounted."""
     world = run.world
     for array in world.hosts[0].md.arrays.values():
         array.mounted = True
@@ -14,7 +14,7 @@ def stop_while_mounted(run):
 
 
 def writer_stops_in_resync(run):
-    """The writer stops a new array for itself while it is copying."""
+    """A new array is stopped on the writer alone, while the writer is resyncing it."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     world.workload.pause_us = 500_000
     uuid = world.workload.create(2)
@@ -32,7 +32,7 @@ def writer_stops_in_resync(run):
 
 
 def crash_while_bitmap_is_added(run):
-    """A follower dies in the middle of writes, before it has applied the new bitmap."""
+    """A follower dies with writes in flight, before applying the commit that adds a bitmap."""
     world = run.world
     host, uuid = world.hosts[_others(run, _writer(run))[0]], world.workload.arrays[0]
     next(iter(world.disks.values())).slow_us = 60_000

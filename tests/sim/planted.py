@@ -1,7 +1,7 @@
-"""Bugs planted on purpose, each of which removes one protocol rule from the core.
+"""Planted bugs, each of which removes one protocol rule in order to test the checkers.
 
-`PLANTED` maps a name to the bug: how to plant it, and a world in which it shows fast. The
-tests require that the checkers catch each one, and that the same worlds pass without it.
+`PLANTED` gives each bug's patches and a run configuration that exposes it quickly. The tests
+require a violation with the bug, and none for the same seed without it.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ from tests.sim.world import WATCHDOG_TIMING, Quirks
 
 @dataclass(frozen=True, slots=True)
 class Planted:
-    """One bug: attributes to replace, and the world that shows it."""
+    """A bug's patches. Within `seeds` runs of `mix`, a violation must contain the text `shows`."""
 
     patches: tuple[tuple[Any, str, Any], ...]
     mix: Callable[[], Mix]
@@ -90,7 +90,7 @@ class Planted:
 
 @contextmanager
 def planted(bug: Planted) -> Iterator[None]:
-    """The core without one of its rules."""
+    """Apply the bug's patches for the duration of the `with` block."""
     before = [(owner, name, owner.__dict__.get(name)) for owner, name, _ in bug.patches]
     for owner, name, value in bug.patches:
         setattr(owner, name, value)
@@ -104,7 +104,7 @@ def planted(bug: Planted) -> Iterator[None]:
                 setattr(owner, name, value)
 
 
-# --- the bugs ----------------------------------------------------------------------------
+# --- faulty replacements for production functions -----------------------------------------
 
 _end_life = arrays._HANDLERS[EndLife]
 _begin_term = Commits.begin_term
@@ -121,7 +121,7 @@ _vouch = Membership.vouch
 
 
 def _without_shut(call: Callable[..., None]) -> Callable[..., None]:
-    """The same, but the gate stays as it is."""
+    """Wrap an `Election` method so that it no longer closes the write gate."""
 
     def without(self: Election, *args: Any) -> None:
         kept = self._env.take_effects()
@@ -174,7 +174,7 @@ def _held_is_held(self: Holds, event: Held) -> None:
 
 
 def _old_counts(self: Commits, newest: Any) -> None:
-    """Entries of older terms are taken as committed as they are."""
+    """Treat the entries of older terms as committed, instead of committing them again."""
     entries: list[Entry] = list(newest)
     if any(old.stamp == ZERO for old in entries):
         _begin_term(self, entries)
@@ -242,7 +242,7 @@ def _not_counted(event: SyncReached, hi: int) -> str:
 
 
 def _joins_writable(self: MdArray, state: ArrayState, find: Callable[[DeviceId], Any]) -> str:
-    """Who did not run the array when it was made read-only takes it as any other."""
+    """Ignore the committed read-only flag when a host starts the array."""
     known = self.uuid in self.host.md.arrays
     return _follow(self, state if known else replace(state, readonly=False), find)
 
@@ -304,7 +304,7 @@ def _inherit_unheld(self: Md) -> tuple[ArrayId, ...]:
 
 
 def _inherit_copying(self: Md) -> tuple[ArrayId, ...]:
-    """What is being copied is copied on."""
+    """Let inherited arrays continue their syncs, which a new daemon should stop."""
     syncs = {uuid: array.sync for uuid, array in self.arrays.items()}
     arrays = _inherit(self)
     for uuid, array in self.arrays.items():
@@ -328,7 +328,7 @@ def _all_heard_answered(self: Keeper, state: ArrayState) -> bool:
 
 
 def _heard(self: Any, life: Life) -> bool:
-    """Taken for all there is to know of a life: whether its daemon is there."""
+    """Whether the incarnation's daemon is connected. The bug ignores arrays without a daemon."""
     up: set[NodeId] = self._membership.up
     return life == self._env.me or life.node in up
 
@@ -359,7 +359,7 @@ def _may_forget_at_once(self: Evaluation, change: ForgetArray) -> bool:
 
 
 def _fence_after(t: Timing, periods: int, grace_ms: int) -> int:
-    """watchdog_fence_ms with other summands."""
+    """Compute `watchdog_fence_ms` with a given number of watchdog periods and grace time."""
     silent_ms = t.io_lease_ms + grace_ms + periods * t.watchdog_ms
     return t.outlast(silent_ms + t.device_timeout_ms)
 
@@ -380,7 +380,7 @@ def _whatever_was_heard(self: Membership, ev: Fenced) -> None:
 
 
 LONG_GRACE = replace(WATCHDOG_TIMING, grace_ms=6500)
-"""So long that it shows where it is left out, though no feed is late."""
+"""Timings whose grace time is so long that omitting it is a violation even without a late feed."""
 
 KERNEL: dict[str, Any] = {"quirks": Quirks(outlives=True)}
 

@@ -1,6 +1,6 @@
-"""Worlds in which a planted bug shows fast: one script each, run when the trouble begins.
+"""Fault scripts that expose the planted bugs within a few seeds.
 
-A script is called once, with the :class:`Run`; `mix_of` makes the mix of a seed from it.
+A script is called once with the `Run`, when the fault phase begins. `mix_of` builds its `Mix`.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def _both_ways(a: int, *others: int) -> set[tuple[int, int]]:
 
 
 def forgetful_voter(run: Run) -> None:
-    """One voter cut off the writer long ago, the other restarts as the writer is cut off."""
+    """The writer has long lost one voter. The other voter restarts and loses the writer too."""
     world, writer = run.world, _writer(run)
     first, second = _others(run, writer)[:2]
     network = world.network
@@ -65,7 +65,7 @@ def forgetful_voter(run: Run) -> None:
 
 
 def hand_over(run: Run) -> None:
-    """A planned transfer, now and again."""
+    """The writer role is transferred to a random follower every second."""
     world = run.world
     target = run.rng.choice(_others(run, _writer(run)))
     world.workload.wish(HandOver(world.hosts[target].node))
@@ -73,7 +73,7 @@ def hand_over(run: Run) -> None:
 
 
 def two_members_fail(run: Run) -> None:
-    """Two of three members fail at nearly the same time; writes to the second are slow."""
+    """Two of three members fail at nearly the same time, and writes to the second are slow."""
     disks = list(run.world.disks.values())
     first, second = run.rng.sample(disks, 2)
     second.slow_us = 40_000
@@ -86,9 +86,9 @@ def two_members_fail(run: Run) -> None:
 
 
 def follower_fails_in_resync(run: Run, *, clogged: bool = False) -> None:
-    """A follower alone cannot write to a member of a new array for a moment.
+    """During a resync, one follower's writes to a member repeatedly fail for a moment.
 
-    clogged: and the other one hears nothing of the writer meanwhile.
+    `clogged` also delays the writer's messages to the other follower during each failure.
     """
     world = run.world
     follower = run.rng.choice(_others(run, _writer(run)))
@@ -114,7 +114,7 @@ def follower_fails_in_resync(run: Run, *, clogged: bool = False) -> None:
 
 
 def looks(run: Run) -> None:
-    """Checks, while applications write."""
+    """A check of each array is requested every two seconds, while applications write."""
     world = run.world
     for uuid in world.workload.arrays:
         world.workload.wish(BeginSync(uuid, SyncKind.CHECK))
@@ -122,12 +122,12 @@ def looks(run: Run) -> None:
 
 
 def grows(run: Run) -> None:
-    """A larger size, while messages to one follower are stuck."""
+    """The arrays grow while messages to one follower are delayed."""
     _new_size(run, SIZE_SECTORS)
 
 
 def shrinks(run: Run) -> None:
-    """A smaller size, while messages to one follower are stuck."""
+    """The arrays shrink while messages to one follower are delayed."""
     _new_size(run, SIZE_SECTORS // 2)
 
 
@@ -139,7 +139,7 @@ def _new_size(run: Run, size_sectors: int) -> None:
     asked = False
 
     def clog() -> None:
-        """Once the follower has said that it can."""
+        """Delay messages to the follower as soon as the resize's prepare round has ended."""
         nonlocal asked
         rounds = host.core.rounds.rounds.values() if isinstance(host.core, Node) else ()
         asks = any(one.kind is Kind.RESHAPE for one in rounds)
@@ -153,7 +153,7 @@ def _new_size(run: Run, size_sectors: int) -> None:
 
 
 def late_apply(run: Run) -> None:
-    """A member fails while messages to one follower are stuck."""
+    """A member fails while messages to one follower are delayed."""
     world, writer = run.world, _writer(run)
     slow = run.rng.choice(_others(run, writer))
     world.network.clogged_until[writer, slow] = world.now_us + 350_000
@@ -162,7 +162,7 @@ def late_apply(run: Run) -> None:
 
 
 def slow_crash(run: Run) -> None:
-    """A host dies with writes under way; one disk is slower than the other."""
+    """A follower dies with writes in flight, while one disk is slower than the other."""
     world = run.world
     run.rng.choice(list(world.disks.values())).slow_us = 60_000
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
@@ -171,7 +171,7 @@ def slow_crash(run: Run) -> None:
 
 
 def long_freeze(run: Run) -> None:
-    """A host that runs arrays is silent for long, but not dead."""
+    """A follower that runs arrays freezes for four seconds, and then continues."""
     host = run.world.hosts[run.rng.choice(_others(run, _writer(run)))]
     host.freeze()
     run.world.after_us(4_000_000, host.thaw)
@@ -183,7 +183,7 @@ def isolated_writer(run: Run) -> None:
 
 
 def lonely_commits(run: Run) -> None:
-    """The writer is cut off with a change it alone persists, dies, and comes back to win."""
+    """An isolated writer stores a change that no follower has, restarts, and may be re-elected."""
     world, writer = run.world, _writer(run)
     others = _others(run, writer)
     host = world.hosts[writer]
@@ -204,7 +204,7 @@ def lonely_commits(run: Run) -> None:
 
 
 def when_copying(run: Run, uuid: ArrayId, call: Callable[[Host], None]) -> None:
-    """As soon as some host copies this array."""
+    """Run `call` with the first host that is found syncing this array."""
 
     def look() -> None:
         for host in run.world.hosts:
@@ -218,7 +218,7 @@ def when_copying(run: Run, uuid: ArrayId, call: Callable[[Host], None]) -> None:
 
 
 def when_syncing(run: Run, kind: SyncKind, call: Callable[[Host], None]) -> None:
-    """As soon as some host copies in a pass of this kind."""
+    """Run `call` with the first host that is found copying in a sync of this kind."""
 
     def look() -> None:
         for host in run.world.hosts:
@@ -232,7 +232,7 @@ def when_syncing(run: Run, kind: SyncKind, call: Callable[[Host], None]) -> None
 
 
 def _slow(run: Run, slow_us: int) -> list[Disk]:
-    """All disks, slow from now on: writes are torn by a crash, and passes take their time."""
+    """Slow down and return all disks, so that crashes interrupt writes and syncs last longer."""
     disks = list(run.world.disks.values())
     for disk in disks:
         disk.slow_us = slow_us
@@ -240,7 +240,7 @@ def _slow(run: Run, slow_us: int) -> list[Disk]:
 
 
 def dies_as_a_member_fails(run: Run) -> None:
-    """A host dies with writes under way; before it is fenced a member of three fails."""
+    """A follower dies with writes in flight. One of three members fails before it is fenced."""
     disks = _slow(run, 30_000)
     host = run.world.hosts[run.rng.choice(_others(run, _writer(run)))]
     run.world.after_us(300_000, host.crash)
@@ -248,7 +248,7 @@ def dies_as_a_member_fails(run: Run) -> None:
 
 
 def dies_in_a_recovery(run: Run) -> None:
-    """A host dies with writes under way while a spare recovers the first role."""
+    """A follower dies with writes in flight while a spare is recovering into the first role."""
     disks = _slow(run, 30_000)
     disks[0].bad_writes.add(EVERY_HOST)
     host = run.world.hosts[run.rng.choice(_others(run, _writer(run)))]
@@ -256,8 +256,10 @@ def dies_in_a_recovery(run: Run) -> None:
 
 
 def fails_in_bitmap_pass(run: Run) -> None:
-    """A member fails, and a spare is there, while the bits of a dead host are resynced; then the
-    writer, which has them in its own slot, hands over."""
+    """A member fails while a dead host's chunks are resynced, and the writer role then moves.
+
+    A spare is available, and the old writer has the dead host's bits in its own bitmap slot.
+    """
     disks = _slow(run, 30_000)
     host = run.world.hosts[run.rng.choice(_others(run, _writer(run)))]
     run.world.after_us(300_000, host.crash)
@@ -270,12 +272,12 @@ def fails_in_bitmap_pass(run: Run) -> None:
 
 
 def fails_and_recovers(run: Run) -> None:
-    """A member fails for good, and a spare takes its role."""
+    """A member fails permanently, and a spare takes over its role."""
     list(run.world.disks.values())[1].bad_writes.add(EVERY_HOST)
 
 
 def old_copy_comes_back(run: Run) -> None:
-    """A member fails, and a copy of it from before the latest commits is put in its place."""
+    """A member fails, is replaced by an old copy of itself, and is re-added."""
     world, load = run.world, run.world.workload
     state = load.array()
     disk = world.disk_of(state.in_sync[1].device) if state is not None else None
@@ -298,8 +300,7 @@ def old_copy_comes_back(run: Run) -> None:
 
 
 def last_write_on_a_missing_member(run: Run) -> None:
-    """All hosts die as one of them has just written to a single member, which they miss when they
-    start again; then it is there, and added again."""
+    """All hosts die when a write is on one member only. That member returns after the restart."""
     world, load = run.world, run.world.workload
     state = load.array()
     if state is None:
@@ -313,7 +314,7 @@ def last_write_on_a_missing_member(run: Run) -> None:
         if not any(array.held for array in host.md.arrays.values()):
             world.after_us(100, die)
             return
-        load.io_until_us = 0  # nobody writes these blocks anew
+        load.io_until_us = 0  # later writes would hide the difference between the members
         for one in world.hosts:
             one.crash(power=True)
             world.after_us(50_000, run.boot, one)
@@ -337,13 +338,13 @@ def last_write_on_a_missing_member(run: Run) -> None:
 
 
 def interrupted_chunks(run: Run) -> None:
-    """Windows end within chunks of the bitmap, and md is interrupted again and again."""
+    """A resync's windows end inside bitmap chunks, and its steps are often interrupted."""
     run.world.quirks.copies_short = 0.3
     _new_array(run, 0)
 
 
 def _new_array(run: Run, slow_us: int) -> tuple[ArrayId, list[str]]:
-    """A new array of two disks, whose resync takes its time."""
+    """Create a mirror of two disks with extra latency. Return its UUID and the disks' paths."""
     world = run.world
     uuid = world.workload.create(2)
     number = world.workload.arrays.index(uuid)
@@ -354,14 +355,14 @@ def _new_array(run: Run, slow_us: int) -> tuple[ArrayId, list[str]]:
 
 
 def short_copies(run: Run) -> None:
-    """A new array is resynced, md leaves blocks out, and no application writes them anew."""
+    """md skips blocks while it resyncs a new array, and no application overwrites them."""
     run.world.quirks.copies_short = 0.5
     run.world.workload.io_until_us = 0
     _new_array(run, 0)
 
 
 def join_in_resync(run: Run) -> None:
-    """Followers die and come back, slow to hold, while a new array is resynced."""
+    """During a resync, followers repeatedly restart and are then slow to suspend the window."""
     world = run.world
     uuid, _ = _new_array(run, 25_000)
 
@@ -378,7 +379,7 @@ def join_in_resync(run: Run) -> None:
 
 
 def late_superblock(run: Run) -> None:
-    """The writer writes superblocks for very long, is cut off meanwhile, and comes back."""
+    """The writer is cut off during a very slow superblock write, and reconnects before it ends."""
     world = run.world
     writer = world.hosts[_writer(run)]
     state = world.workload.array()
@@ -399,7 +400,7 @@ def late_superblock(run: Run) -> None:
 
 
 def two_deaths(run: Run) -> None:
-    """A host dies with writes under way, nobody vouches for that; later the writer dies, too."""
+    """A follower dies with writes in flight and is never fenced. Later the writer dies too."""
     world = run.world
     world.fence_by_hand = True
     run.rng.choice(list(world.disks.values())).slow_us = 60_000
@@ -413,10 +414,7 @@ def two_deaths(run: Run) -> None:
 
 
 def late_word(run: Run) -> None:
-    """A host dies, an administrator vouches for that, and his word reaches the writer late.
-
-    By then the host lives again, and its daemon is frozen.
-    """
+    """A --fence-ack for a dead host reaches the writer after the host has rebooted and frozen."""
     world = run.world
     world.fence_by_hand = True
     writer = _writer(run)
@@ -431,7 +429,7 @@ def late_word(run: Run) -> None:
 
 
 def restarts_out_of_sight(run: Run) -> None:
-    """A host restarts and joins where the next writer does not see it, and is still not seen."""
+    """A host reboots and rejoins while it is cut off from a node that then becomes the writer."""
     world = run.world
     writer = _writer(run)
     first, heir = _others(run, writer)[:2]
@@ -450,9 +448,9 @@ def restarts_out_of_sight(run: Run) -> None:
 
 
 def newer_voters(run: Run) -> None:
-    """Three of five voters make do without the two that are down, then two go on alone.
+    """Three of five voters remove the two that are down, and two of them then commit a change.
 
-    The last of the three has read the old file again and would vote for those that return.
+    The third reloads the old clusterips, and so would vote for the removed nodes when they return.
     """
     world, network = run.world, run.world.network
     hosts = world.hosts
@@ -488,13 +486,13 @@ def newer_voters(run: Run) -> None:
 
 
 def orderly_stops(run: Run) -> None:
-    """One daemon after the other is asked to stop."""
+    """A random daemon is stopped cleanly every second."""
     run.rng.choice(run.world.hosts).shut_down()
     run.world.after_us(SECOND_US, orderly_stops, run)
 
 
 def stop_while_joining(run: Run) -> None:
-    """A follower starts, and is asked to stop as soon as it prepares to run the array."""
+    """A follower restarts, and a host is told to stop as soon as it prepares to run the array."""
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
     host.crash()
@@ -503,7 +501,7 @@ def stop_while_joining(run: Run) -> None:
 
 
 def becomes_spectator(run: Run) -> None:
-    """A voter is to be a spectator: no array may stay behind on it, though it did not restart."""
+    """The other nodes demote a voter to a spectator. It must stop its arrays without a restart."""
     world = run.world
     host = world.hosts[_others(run, _writer(run))[0]]
     lines = tuple(Line(x.name, x.name == host.name, x.priority) for x in host.lines)
@@ -519,9 +517,9 @@ def becomes_spectator(run: Run) -> None:
 
 
 def writer_without_disks(run: Run) -> None:
-    """The writer dies with writes under way; the next one cannot see the disks.
+    """The writer dies with writes in flight, and a possible successor cannot see the disks.
 
-    Only a node that runs the array can resync it: the role must go there.
+    Only a node that runs the array can resync it, so the writer role must move to such a node.
     """
     world = run.world
     dead = world.hosts[_writer(run)]
@@ -543,7 +541,7 @@ def writer_without_disks(run: Run) -> None:
 
 
 def _when_settled(run: Run, proposal: str, then: Callable[[], None]) -> None:
-    """Go on once this wish was answered."""
+    """Call `then` once the proposal is done or refused."""
 
     def look() -> None:
         if run.world.workload.wishes[proposal].settled:
@@ -555,7 +553,7 @@ def _when_settled(run: Run, proposal: str, then: Callable[[], None]) -> None:
 
 
 def released_while_away(run: Run) -> None:
-    """A voter that was down when an array was released is needed, once the writer is, too."""
+    """A voter misses a --release, and returns to form the quorum after the writer has died."""
     world, writer = run.world, _writer(run)
     away = world.hosts[_others(run, writer)[0]]
     uuid = world.workload.arrays[0]
@@ -572,7 +570,7 @@ def released_while_away(run: Run) -> None:
 
 
 def released_over_a_bad_disk(run: Run) -> None:
-    """A superblock cannot be made plain until the disk is mended."""
+    """An array is released while one member refuses writes, so its superblock stays guarded."""
     world = run.world
     uuid = world.workload.arrays[0]
 
@@ -584,7 +582,7 @@ def released_over_a_bad_disk(run: Run) -> None:
 
 
 def voters_leave_early(run: Run) -> None:
-    """Those who have stored a change leave the voters before the others have heard of it."""
+    """The followers that stored a change are removed before the other voters have received it."""
     world, writer = run.world, _writer(run)
     others = _others(run, writer)
     deaf, leaving = others[:2], others[2:]
@@ -605,16 +603,16 @@ def voters_leave_early(run: Run) -> None:
 
 
 def cut_off(run: Run) -> None:
-    """A follower hears nothing any more; its watchdog must end it."""
+    """A follower is cut off from all other hosts, so its watchdog must reset it."""
     follower = run.rng.choice(_others(run, _writer(run)))
     others = [h.index for h in run.world.hosts if h.index != follower]
     run.world.network.cut_pairs(_both_ways(follower, *others))
 
 
 def late_feed(run: Run) -> None:
-    """A follower that is cut off freezes between the last check of its lease and the feed.
+    """An isolated follower freezes between checking its I/O lease and feeding its watchdog.
 
-    It feeds when it thaws, right before its watchdog fires.
+    The follower thaws and feeds the watchdog just before it would fire.
     """
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
@@ -629,7 +627,7 @@ def late_feed(run: Run) -> None:
 
 
 def never_restarts(run):
-    """A follower's daemon announces a restart under an open array, and no other daemon comes."""
+    """A follower's daemon announces a restart and exits with its array running, but stays down."""
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
     host.deliver(RestartAsked(15_000))
@@ -638,7 +636,7 @@ def never_restarts(run):
 
 
 def cannot_follow(run: Run) -> None:
-    """A follower beats, but its disks are gone: it cannot apply what is committed."""
+    """A follower answers heartbeats, but has lost its disks and cannot apply commits."""
     world = run.world
     writer = world.hosts[_writer(run)]
     host = world.hosts[run.rng.choice(_others(run, writer.index))]
@@ -650,8 +648,7 @@ def cannot_follow(run: Run) -> None:
 
 
 def slow_providers(run: Run) -> None:
-    """A follower is silent, answers again, and falls silent for good, all while it is asked
-    whether the first silence was long enough."""
+    """A follower goes silent, returns and goes silent again, all during one slow fence request."""
     world = run.world
     host = world.hosts[run.rng.choice(_others(run, _writer(run)))]
     others = [h.index for h in world.hosts if h is not host]
@@ -663,7 +660,7 @@ def slow_providers(run: Run) -> None:
 
 
 def daemon_restarts(run: Run) -> None:
-    """A follower's daemon, only that, is restarted in a resync, again and again."""
+    """Followers' daemons repeatedly restart during a resync, while their arrays keep running."""
     uuid, _ = _new_array(run, 60_000)
 
     def restart(writer: Host) -> None:
@@ -678,7 +675,7 @@ def daemon_restarts(run: Run) -> None:
 
 
 def daemon_of_the_writer_dies(run: Run) -> None:
-    """In the middle of a window; its kernel copies on, and serves its applications."""
+    """The writer's daemon dies within a sync window, while its kernel keeps copying and serving."""
     uuid, _ = _new_array(run, 60_000)
 
     def die(writer: Host) -> None:
@@ -689,7 +686,7 @@ def daemon_of_the_writer_dies(run: Run) -> None:
 
 
 def daemon_of_the_writer_restarts(run: Run) -> None:
-    """As before, but a new daemon is there at once, before md is at the end of its window."""
+    """The writer's daemon dies and restarts before md has reached the end of the sync window."""
     uuid, _ = _new_array(run, 150_000)
 
     def die(writer: Host) -> None:
@@ -700,7 +697,7 @@ def daemon_of_the_writer_restarts(run: Run) -> None:
 
 
 def power_fails_after_restart(run: Run) -> None:
-    """A follower's daemon is restarted over slow writes, and the power of its host fails."""
+    """A follower's daemon restarts while slow writes are in flight, and its host loses power."""
     world = run.world
     for disk in world.disks.values():
         disk.slow_us = 60_000
@@ -718,7 +715,7 @@ def power_fails_after_restart(run: Run) -> None:
 
 
 def stopped_behind_its_back(run: Run) -> None:
-    """While a follower's daemon is away its array is stopped by force, with writes under way."""
+    """A follower's array is force-stopped with writes in flight, while its daemon is down."""
     world = run.world
     for disk in world.disks.values():
         disk.slow_us = 30_000
@@ -728,7 +725,7 @@ def stopped_behind_its_back(run: Run) -> None:
         host.crash()
         host.md.crash()
         world.workload.host_died(host)
-        world.workload.io_until_us = 0  # nobody writes these blocks anew
+        world.workload.io_until_us = 0  # later writes would hide the difference between the members
         host.md.arrays.clear()
         for disk in world.disks.values():
             disk.mend()
@@ -738,13 +735,13 @@ def stopped_behind_its_back(run: Run) -> None:
 
 
 def read_only(run: Run) -> None:
-    """Nobody may write any more, and then a follower starts again."""
+    """The array is made read-only, and then a follower restarts."""
     world, writer = run.world, _writer(run)
     world.workload.pause_us = 200_000
     uuid = world.workload.arrays[0]
 
     def insist() -> None:
-        """Until it is; while applications have it open it is refused."""
+        """Retry --readonly, which is refused while the array is open, then restart a follower."""
         state = world.array(uuid)
         if uuid in world.workload.shut:
             follower = world.hosts[run.rng.choice(_others(run, writer))]
@@ -759,7 +756,7 @@ def read_only(run: Run) -> None:
 
 
 def paused(run: Run) -> None:
-    """A new array is paused in its resync, and its writer dies."""
+    """A new array is paused during its resync, and then the writer dies."""
     world = run.world
     uuid, _ = _new_array(run, 60_000)
 
@@ -774,7 +771,7 @@ def paused(run: Run) -> None:
 
 
 def erases(run: Run) -> None:
-    """A member goes, and is erased, while messages to a follower are stuck that still uses it."""
+    """A member is failed, removed and erased while a lagging follower still uses it."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     slow = run.rng.choice(_others(run, writer.index))
     state = world.workload.array()
@@ -793,7 +790,7 @@ def erases(run: Run) -> None:
 
 
 def comes_back_early(run: Run) -> None:
-    """A member fails and is added again, while messages to a follower are stuck."""
+    """A member is failed and re-added while messages to one follower are delayed."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     state = world.workload.array()
     if state is None:
@@ -811,7 +808,7 @@ def comes_back_early(run: Run) -> None:
 
 
 def refused_too_early(run: Run) -> None:
-    """A member is to be removed, then failed: the refusal is long on its way to who asked."""
+    """A --remove is refused and the member then fails. The refusal is delayed, causing a retry."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     state = world.workload.array()
     if state is None:
@@ -828,12 +825,12 @@ def refused_too_early(run: Run) -> None:
 
 
 def erases_members(run: Run) -> None:
-    """Somebody erases whatever shows a superblock."""
+    """An administrator tries to erase a disk that is still a member."""
     run.world.workload.erase_device()
 
 
 def nothing_more(run: Run) -> None:
-    """What every run does is enough."""
+    """Inject no fault. The normal workload is enough to expose the bug."""
 
 
 def mix_of(script: Callable[[Run], None], **facts: Any) -> Callable[[], Mix]:

@@ -1,4 +1,4 @@
-"""Seeded histories of one array: no stale member is called forked, and every other half is."""
+"""Fork detection on random array histories: it must find every fork, and flag no stale member."""
 
 from dataclasses import replace
 from random import Random

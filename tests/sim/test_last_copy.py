@@ -1,4 +1,4 @@
-"""Errors of a member that has, or is about to have, the last copy of some data."""
+"""Planted bugs for I/O errors on a member that has, or is about to have, the last copy of data."""
 
 from dataclasses import replace
 
@@ -17,9 +17,9 @@ from tests.sim.world import Quirks
 
 
 def mirror_fails_as_a_member_is_dropped(run):
-    """The only running host drops a member just after --fail of its mirror is committed."""
+    """The only host that runs the array drops a member just as --fail of its mirror commits."""
     world = run.world
-    world.workload.io_until_us = 0  # or the stops would be refused
+    world.workload.io_until_us = 0  # an array with I/O in flight would refuse to stop
     uuid = world.workload.arrays[0]
     dropped, failed = (member.device for member in world.array(uuid).in_sync)
 
@@ -38,7 +38,7 @@ def mirror_fails_as_a_member_is_dropped(run):
 
 
 def torn_write_and_two_stops(run):
-    """A degraded raid10 of three without a bitmap: a last copy refuses what its mirror takes."""
+    """In a degraded raid10 without a bitmap, a last copy refuses a write that its mirror takes."""
     world = run.world
     world.workload.pause_us, world.workload.bitmap = 10_000, False
     uuid = world.workload.create(3, raid10=(3, 2, 1), assume_clean=True)

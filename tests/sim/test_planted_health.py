@@ -16,7 +16,7 @@ KERNEL = Quirks(outlives=True)
 
 
 def stays_down(run):
-    """All stop in turn. The last has no quorum, and stays down."""
+    """All daemons stop in turn. The last one stops without a quorum, and is never restarted."""
     world = run.world
     *others, last = world.hosts
     world.workload.io_until_us = 0
@@ -35,7 +35,7 @@ def stays_down(run):
 
 
 def returns_before_its_record_is_read(run):
-    """Only the node and a writer that is cut off with it have stored its departure."""
+    """A node stops while cut off with the writer, and restarts before its leave record is read."""
     world, writer = run.world, scenes._writer(run)
     leaver, *rest = scenes._others(run, writer)
     world.workload.io_until_us = 0

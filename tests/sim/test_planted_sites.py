@@ -1,4 +1,4 @@
-"""Planted bugs in the rules for two sites: each must break an invariant in a world with sites."""
+"""Planted bugs in the rules for two sites. Each bug must cause a violation in the simulator."""
 
 from dataclasses import replace
 from functools import partial
@@ -56,7 +56,7 @@ def flaps_in_its_recovery(run):
         elif run.trouble:
             world.after_us(1000, flap)
 
-    world.workload.io_until_us = world.now_us + 1_000_000  # their bits are cleared by the failure
+    world.workload.io_until_us = world.now_us + 1_000_000  # so all bits are clear at the failure
     failure = FailMember(state.uuid, state.in_sync[-1].device, "told to")
     world.after_us(4_000_000, world.workload.wish, failure)
     flap()
@@ -121,8 +121,8 @@ def test_is_caught(name):
 
 
 def test_a_member_with_a_torn_superblock_is_added_anew(monkeypatch):
-    seed = 110646307  # the power fails while the writer stores a superblock
-    monkeypatch.setattr(WitnessVoter, "_sparse_ms", 0)  # the seed's timing needs every heartbeat
+    seed = 110646307  # in this seed, the power fails while the writer writes a superblock
+    monkeypatch.setattr(WitnessVoter, "_sparse_ms", 0)  # skipped renewals would shift the timing
     after, violation = run_seed(seed, node_core, site_mix(seed))
     assert violation == "" and after.load["torn_superblocks"]
     assert "dev-3" in [member.device for member in after.workload.array().in_sync]

@@ -1,4 +1,4 @@
-"""Violations that random seeds once found, as scripts: seeds change with the core, these do not."""
+"""Violations found by random seeds, kept as scripts because a seed's run changes with the core."""
 
 import pytest
 
@@ -23,7 +23,7 @@ from tests.sim.world import Quirks
 
 
 def isolated_reader(run):
-    """A cut-off host reads a failed member, and every host that had set it faulty dies."""
+    """An isolated host keeps reading a failed member, and all hosts that have dropped it die."""
     world, writer = run.world, _writer(run)
     follower, isolated = _others(run, writer)
     world.workload.pause_us = 4_000
@@ -53,7 +53,7 @@ def member_fails_in_resync(run):
 
 
 def member_removed_as_recovery_begins(run):
-    """A spare's first range moves, and the failed member goes, before blocked writes resume."""
+    """A failed member is removed as a spare's recovery begins, while writes are still blocked."""
     world = run.world
     world.workload.pause_us = 4_000
     uuid = world.workload.arrays[0]
@@ -71,7 +71,7 @@ def member_removed_as_recovery_begins(run):
 
 
 def stopped_node_misses_the_commit(run):
-    """A node is cut off after preparing its stop. The next writer fails a member without it."""
+    """A node is cut off after preparing a stop, and the next writer fails a member without it."""
     world, writer = run.world, _writer(run)
     follower, stopped = _others(run, writer)
     uuid, host = world.workload.arrays[0], world.hosts[stopped]
@@ -90,7 +90,7 @@ def stopped_node_misses_the_commit(run):
 
 
 def last_copy_and_spare_fail_in_recovery(run):
-    """Between two windows, the only member in sync and the recovering one refuse all writes."""
+    """Between two windows of a recovery, both its source and its target refuse all writes."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     world.workload.pause_us = 4_000
     uuid = world.workload.arrays[0]
@@ -111,7 +111,7 @@ def last_copy_and_spare_fail_in_recovery(run):
 
 
 def release_answered_after_adoption(run):
-    """Two administrators wait for one release. The first adopts before the second has heard."""
+    """Two --release commands wait for one commit, and --adopt runs before the second returns."""
     world, load, answered = run.world, run.world.workload, run.world.workload.answered
     uuid, writer = load.arrays[0], world.hosts[_writer(run)]
     load.io_until_us = 0
@@ -127,7 +127,7 @@ def release_answered_after_adoption(run):
 
 
 def voter_misses_an_admission(run):
-    """Of three voters one is readmitted, one misses that, and the writer then loses its state."""
+    """One of three voters is readmitted, another misses that, and the writer loses its state."""
     world, writer = run.world, run.world.hosts[_writer(run)]
     behind, admitted = (world.hosts[index] for index in _others(run, writer.index))
 
@@ -175,7 +175,7 @@ def always(value):
 
 
 def crash_after_md_dropped_a_member(run):
-    """No daemon runs. A write fails on one member, then a read, and the host loses its power."""
+    """While no daemon runs, md fails a member after an I/O error, and the host loses power."""
     world, uuid = run.world, run.world.workload.arrays[0]
     host, disk = world.hosts[0], next(iter(world.disks.values()))
     for one in world.hosts:
@@ -291,10 +291,10 @@ def test_violation_returns_only_without_its_fix(name):
 @pytest.mark.parametrize(
     "seed",
     [
-        160002465,  # a repair ends just before the last checks
-        160002734,  # a raid10's last copy refuses a write that its mirror took, in a range move
-        180000385,  # a write that a replacement failed is still held when the bits are merged
-        200006504,  # a member fails while no md runs the array, which plain md then gets
+        160002465,  # a repair ends just before the final checks
+        160002734,  # a raid10's last copy refuses a write while a suspended range is moving
+        180000385,  # a write that failed on a replacement is still held when bitmaps are merged
+        200006504,  # a member fails while no host runs the array, which is then released
         200013324,  # a forced start from an old copy is committed, but not yet applied
     ],
 )

@@ -1,4 +1,4 @@
-"""A dead writer's connection may time out just after its successor was elected."""
+"""A dead writer's connection that times out after the election must not look like a daemon exit."""
 
 from mdcluster.core.events import PeerDown
 from mdcluster.core.timing import Timing

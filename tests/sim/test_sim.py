@@ -1,4 +1,4 @@
-"""The simulator as a test: planted bugs are caught, runs repeat exactly."""
+"""Tests of the simulator itself: it catches every planted bug, and its runs are deterministic."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.sim.words import Words
 
 @pytest.mark.parametrize("name", sorted(PLANTED))
 def test_planted_bug_is_caught(name: str) -> None:
-    """The same worlds pass with the rule, and do not without it."""
+    """Some seed must show the expected violation, and must pass once the bug is removed."""
     bug = PLANTED[name]
     with planted(bug):
         seeds = range(1, bug.seeds + 1)
@@ -44,7 +44,7 @@ def test_every_command_has_a_floor():
 
 
 def test_runs_repeat_in_another_process() -> None:
-    """Nothing depends on the hash seed, the clock or the order of sets."""
+    """A run must not depend on Python's hash seed, the real clock or the order of sets."""
     assert unrepeatable([3, 5, 8, 13]) == []
 
 
@@ -61,7 +61,7 @@ def test_the_trace_shows_changed_bytes_of_a_message(monkeypatch):
 
 
 def test_replay_tells_the_run_in_words(tmp_path: object) -> None:
-    """One line per event with time and host; telling changes nothing."""
+    """Each log line starts with a time, and logging does not change the run."""
     path = os.path.join(str(tmp_path), "words.txt")
     with open(path, "w", encoding="utf-8") as out:
         told = trace_of(7, Words(out))

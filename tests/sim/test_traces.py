@@ -1,6 +1,6 @@
-"""What was recorded of kernels' md, played again on the simulator's model: same events and states.
+"""Replays of recordings from real kernels, which the simulator's md model must reproduce.
 
-Where the two differ stands in DIFFERS: the step from which on, exactly, and how.
+`DIFFERS` lists the known differences, each with the first step that differs and the reason.
 """
 
 from typing import Final
@@ -12,9 +12,9 @@ from tests.unit.md.trace_player import Line, Player
 from tests.unit.md.trace_replay import SERIES, Differs, recorded, replay
 
 SETTLED_S: Final = 0.02
-"""Nothing in the model takes real time, but its answers pass through the event loop."""
+"""The time allowed for a step. The model is instant, but its replies go through the event loop."""
 NOT_MODELLED: Final = ("raid10", "spectator")
-"""The model stores raid10 blocks under their array numbers; spectators have other tests."""
+"""Skipped recordings. The model places raid10 blocks differently; spectators have other tests."""
 
 DIFFERS: Final = {
     "last good member": (11, "its refused write ends with the next activate"),
@@ -46,7 +46,7 @@ CASES: Final = [
 
 @pytest.mark.parametrize(("series", "trace", "same"), CASES)
 async def test_the_model_does_as_the_kernel(series: str, trace: list[Line], same: int) -> None:
-    """Exactly up to the step where it is known to differ."""
+    """The model must match the recording up to the known difference, and differ exactly there."""
     try:
         await replay(Player(ModelBench(series)), trace, SETTLED_S)
     except Differs as found:

@@ -1,4 +1,4 @@
-"""Each rule of the witness and of --continue-without: a scene, and the bug that it catches."""
+"""Fault scripts and planted bugs for the rules of the witness and of --continue-without."""
 
 from dataclasses import replace
 from functools import partial
@@ -34,7 +34,7 @@ from tests.sim.world import Quirks
 
 
 class Scene:
-    """A script is a generator that yields how many seconds pass before it goes on."""
+    """Runs a fault script, which is a generator that yields the seconds to wait between steps."""
 
     def __init__(self, run, script):
         self.run, self.world, self.witnesses = run, run.world, run.world.witnesses

@@ -1,9 +1,9 @@
-"""The simulator's md as a bench for the scripts of tests/unit/md/trace_script.py.
+"""An adapter that runs the scripts of `tests/unit/md/trace_script.py` on the simulator's md model.
 
-One host without a core: what a core would decide comes from the script, as the same effects, and
-the time of the world passes until nothing is under way. The model is md below a driver, so what
-every driver refuses (see mdcluster/md/driver.py) is refused here. A block of the world is one of
-the script, and holds the letter that was written as its number.
+There is one host and no core. Each driver call of a script becomes an effect, and simulated time
+then runs until the model is idle. The model represents md below the driver, so this adapter adds
+the refusals that `mdcluster/md/driver.py` requires. A simulated block stores the byte value that
+the script has filled it with.
 """
 
 import asyncio
@@ -54,14 +54,14 @@ LIFE: Final = Life(NodeId("n1-0"), "n1-boot-1")
 
 
 class _Unchecked:
-    """Nobody is asked whether a single host may do this."""
+    """A stand-in for `Checkers` that checks nothing, since this world has no cluster."""
 
     def __getattr__(self, name: str) -> Any:
         return lambda *_: None
 
 
 class _Programs:
-    """Their writes, by block; what they are told."""
+    """A stand-in for `Workload` that passes each write's result to the waiting script."""
 
     def __init__(self) -> None:
         self.waiting: dict[int, asyncio.Future[bool]] = {}
@@ -71,7 +71,7 @@ class _Programs:
 
 
 class ModelBench:
-    """One array on one host of a world that behaves as a kernel's md; also its driver."""
+    """The test bench and the driver for one array on a simulated host with the kernel's md."""
 
     holds_wait_for_failures = False
 
@@ -103,23 +103,23 @@ class ModelBench:
 
     @property
     def driver(self) -> MdDriver:
-        return cast(MdDriver, self)  # but for what no script asks of a driver
+        return cast(MdDriver, self)  # this class implements only the methods that scripts call
 
     def _heard(self, event: events.Event) -> None:
         if isinstance(event, events.Held):
             self._held = True
         elif not isinstance(event, events.MemberFailed):
             self._events.append(event)
-        elif event.device not in self._told:  # a driver tells of the first write, not of each
+        elif event.device not in self._told:  # a driver reports only a member's first error
             self._told.add(event.device)
             self._failures.append(event.device)
 
     def settle(self) -> None:
-        """Until nothing is under way."""
+        """Run simulated time until the model is idle."""
         self._world.run_until(self._world.now_us + LONG_US)
 
     def _do(self, effect: effects.Effect) -> list[events.Event]:
-        """What it is answered with."""
+        """Run an effect to completion, and return the resulting events."""
         self._host.shell.add(effect)
         self.settle()
         found, self._events = self._events, []
@@ -127,7 +127,7 @@ class ModelBench:
 
     @property
     def _array(self) -> MdArray:
-        """DriverError if it does not run."""
+        """The running array. Raises `DriverError` if there is none."""
         array = self._host.md.arrays.get(ARRAY)
         if array is None:
             raise DriverError("no such array runs")
@@ -143,10 +143,10 @@ class ModelBench:
         if self._array.sync is not None:
             raise DriverError("it is copying")
 
-    # --- a committed state, applied ------------------------------------------------------------
+    # --- driver calls that apply a new array state ----------------------------------------
 
     def _commit(self, state: ArrayState) -> None:
-        """DriverError if it cannot be applied."""
+        """Apply the state as a new commit. Raise `DriverError` if the model refuses it."""
         self._seq += 1
         (applied,) = self._do(effects.Apply(Entry(ARRAY, Stamp(1, self._seq), state)))
         assert isinstance(applied, events.Applied)
@@ -159,14 +159,14 @@ class ModelBench:
         self._commit(replace(self._state, members=tuple(members)))
 
     async def assemble(self, state: ArrayState, slot: int = 0, *, read_only: bool = False) -> None:
-        self._host.shell.slots_known = {(ARRAY, Slot(slot, LIFE))}  # its bits are kept
+        self._host.shell.slots_known = {(ARRAY, Slot(slot, LIFE))}  # keeps the slot's bits
         self._commit(replace(state, running=(LIFE,), slots=(Slot(slot, LIFE),), readonly=read_only))
         self._array.resync_from = BLOCKS
 
     start = assemble
 
     async def run(self, array: ArrayId) -> None:
-        """It runs from the start."""
+        """Do nothing, because `assemble` has already started the simulated array."""
 
     async def activate(self, array: ArrayId) -> None:
         if not any(leg.blocked for leg in self._array.legs):
@@ -215,7 +215,7 @@ class ModelBench:
         with_role = sorted(m.role for m in self._state.members if m.role >= 0)
         if len(with_role) > raid_disks:
             raise DriverError("more members than roles")
-        members = tuple(  # they close ranks
+        members = tuple(  # renumber the roles so that none is vacant
             replace(m, role=with_role.index(m.role)) if m.role >= 0 else m
             for m in self._state.members
         )
@@ -228,12 +228,12 @@ class ModelBench:
         former = None if shown_sectors == size_sectors else shown_sectors
         self._commit(replace(self._state, size_sectors=size_sectors, former_sectors=former))
 
-    # --- holds, bits, copying ------------------------------------------------------------------
+    # --- driver calls for suspended ranges, bitmaps and syncs -----------------------------
 
     async def hold(self, array: ArrayId, lo_sectors: int, hi_sectors: int) -> None:
         self._held = False
         self._do(effects.HoldRange(array, lo_sectors, hi_sectors))
-        while not self._held:  # noqa: ASYNC110 -- until a failure is released
+        while not self._held:  # noqa: ASYNC110 -- the script may first have to unblock a member
             await asyncio.sleep(0.001)
 
     async def hold_all(self, array: ArrayId, on: bool) -> None:
@@ -285,7 +285,7 @@ class ModelBench:
     def next_dirty(self, array: ArrayId, from_sectors: int) -> int:
         return self._array.next_dirty(from_sectors)
 
-    # --- what is seen --------------------------------------------------------------------------
+    # --- status queries -------------------------------------------------------------------
 
     def arrays(self) -> tuple[ArrayId, ...]:
         return tuple(self._host.md.arrays)
@@ -314,7 +314,7 @@ class ModelBench:
     async def failure_of(self, device: DeviceId) -> str:
         raise AssertionError("nothing has to be waited for here")
 
-    # --- programs and disks --------------------------------------------------------------------
+    # --- application I/O, direct disk access and faults -----------------------------------
 
     async def write(self, offset_bytes: int, data: bytes) -> None:
         if offset_bytes // BLOCK_BYTES >= self._array.shown:
