@@ -1,4 +1,4 @@
-"""Administrators who start an array with --run or --force, and disks that are rolled back."""
+"""Simulated uses of --assemble --run and --force, with members that are missing or rolled back."""
 
 from copy import deepcopy
 from dataclasses import replace
@@ -24,7 +24,7 @@ TRIES = 8
 class Assembler:
     def __init__(self, world):
         self.world = world
-        self._newer = {}  # by path: the real contents of a disk that was rolled back
+        self._newer = {}  # by path: the contents that a disk had before it was rolled back
 
     def start_degraded(self):
         """Stop the array, and start it with --run while a member is missing or not listed."""
@@ -36,12 +36,12 @@ class Assembler:
         state, world = self.world.workload.array(), self.world
         if state is not None and (disk := world.disk_of(world.rng.choice(state.in_sync).device)):
             old = deepcopy(disk)
-            for delay_us in (1, WAIT_US // 2):  # as the periodic refresh does
+            for delay_us in (1, WAIT_US // 2):  # raise the event count so that `old` is outdated
                 world.after_us(delay_us, world.workload.wish, MarkMembers(state.uuid))
             world.after_us(WAIT_US, self._after_stop, state, lambda s: self._roll_back(s, old))
 
     def restore_superblock(self):
-        """Stop the array, have a member's superblock written anew, and start it."""
+        """Stop the array, rewrite one member's superblock, and start the array again."""
 
         def restore(state):
             member = self.world.rng.choice(state.writable)
@@ -55,7 +55,7 @@ class Assembler:
             self._after_stop(state, restore)
 
     def _after_stop(self, state, then, tries=TRIES, proposal=None):
-        """A stop that is refused because the array is open is tried again."""
+        """Stop the array, retrying if the stop is refused, and call `then` with its new state."""
         world, state = self.world, self.world.array(state.uuid)
         if state.released or not tries or not world.trouble:
             return
@@ -87,7 +87,7 @@ class Assembler:
         disk, rng = self.world.disks[old.path], self.world.rng
         member = state.member(old.device)
         in_sync = member in state.in_sync and disk.device == old.device and not old.plain
-        older = old.newest < disk.newest  # a disk that was forced in may show no newer commit yet
+        older = old.newest < disk.newest  # after a forced start, the disk may have no newer commit
         if in_sync and older and not self._newer and self._is_recognisable(state, old):
             self.world.say(None, disk.path, "is rolled back")
             self.world.load["members rolled back"] += 1
@@ -97,7 +97,7 @@ class Assembler:
         self._start(state, force=rng.random() < 0.8, run=rng.random() < 0.3)
 
     def _is_recognisable(self, state, old):
-        """Nothing uses the array, and every voter knows that members show a newer commit."""
+        """Whether the array is idle, and every voter could tell that `old` is an old copy."""
         world = self.world
         hosts = [host for host in world.hosts if host.boots and not host.spectator]
         return (
@@ -110,14 +110,14 @@ class Assembler:
         )
 
     def committed(self, entry):
-        """An old copy is used only by --force, and only if no other member has that data."""
+        """Check that an old copy is used only with --force, and only if it is a last copy."""
         for path, (uuid, newer, earlier) in list(self._newer.items()):
             disk = self.world.disks[path]
             if uuid != entry.key:
                 continue
             member = entry.state.member(newer.device)
             if disk.device != newer.device or (member and member.state is MemberState.RECOVERING):
-                disk.rolled_back = False  # from now on it is checked like any other member
+                disk.rolled_back = False  # the checkers now treat the disk like any other member
                 del self._newer[path]
             elif member in entry.state.in_sync and entry.state.running:
                 self._check_forced(entry, member, earlier)
@@ -135,7 +135,7 @@ class Assembler:
         world.check.rolled_back(entry, member.role)
 
     def heal(self):
-        """An old copy that the array still waits for is exchanged for the real disk."""
+        """Restore the current contents of rolled-back disks that keep an array from starting."""
         for path, (uuid, newer, _) in list(self._newer.items()):
             disk, state = self.world.disks[path], self.world.check.newest_seen[uuid].state
             if state.member(newer.device) in state.in_sync and not state.running:
@@ -150,7 +150,7 @@ def _overwrite(disk, image):
 
 
 def old_copy_in_degraded_raid10(run):
-    """Of three disks one has failed, so the old copy is needed although it mirrors the third."""
+    """One of three raid10 members fails, so a rolled-back member has the last copy of some data."""
     world = run.world
     state = world.workload.array()
     world.workload.wish(FailMember(state.uuid, state.in_sync[1].device, "told to"))

@@ -1,7 +1,7 @@
-"""Bad sectors, which destroy a copy of a block, and the filler that a recovery writes for it.
+"""Simulated bad sectors, and the *filler* that a recovery writes for a block with no readable copy.
 
-Checked: no application reads filler, and every commit lists a block while a member in use has
-filler for it.
+Two rules are checked. No application reads filler, and every commit lists a block as unreadable
+while an in-sync member stores filler for it.
 """
 
 from random import Random
@@ -14,15 +14,15 @@ from tests.sim.layout import size_blocks
 
 BLOCKS_AT_MOST = 4
 SCATTERED = 20
-"""Bad sectors in one block. The list of unreadable ranges has no room for two such blocks."""
+"""The number of bad sectors in a badly damaged block. Two such blocks overflow `unreadable`."""
 
 
 class Lost(int):
-    """A copy that cannot be read. Only the checkers still see the value that it had."""
+    """The value of a copy with a bad sector. md cannot read it, but the checkers can."""
 
 
 class Filler(Lost):
-    """It can be read, so only the list keeps it from applications."""
+    """Made-up data in place of a lost block. Only the list of unreadable ranges hides it."""
 
 
 def without_losses(data):
@@ -40,7 +40,7 @@ class Medium:
         self._per_block = 1
 
     def start(self, run, seed):
-        """With random numbers of its own, so that other worlds stay as they were."""
+        """Schedule bad sectors. A separate generator keeps the run's other draws unchanged."""
         rng = Random(f"bad sectors {seed}")
         for _ in range(rng.randint(1, BLOCKS_AT_MOST) if rng.random() < 0.3 else 0):
             self.world.after_us(rng.randrange(1, 8_000_000), self._spoil, run, rng)
@@ -62,7 +62,7 @@ class Medium:
         for block in rng.sample(range(count), min(count, rng.choice((1, 1, 3)))):
             disks = [leg.disk for leg in array.sources(block)]
             if len({disk.data[block] for disk in disks}) != 1:
-                continue  # the next copy would replace a write that was read, but never finished
+                continue  # a repair could revert an unfinished write that was already read
             self.world.load["bad sectors"] += 1
             for disk in disks if rng.random() < 0.6 else [rng.choice(disks)]:
                 disk.data[block] = Lost(disk.data[block])
@@ -70,7 +70,7 @@ class Medium:
             host.event(BadSectors(array.uuid, _whole(block)))
 
     def _restore(self, uuid, block):
-        """From a backup, whenever the block is lost. It sets no bit, as if its host had crashed."""
+        """Restore the block from a backup every two seconds, without setting a bitmap bit."""
         self.world.after_us(2_000_000, self._restore, uuid, block)
         state = self.world.array(uuid)
         if state is None or block >= size_blocks(state):
@@ -83,7 +83,7 @@ class Medium:
                     host.event(BadSectors(uuid, _whole(block)))
 
     def read_failed(self, array, device):
-        """md has failed the member; in some worlds the kernel log has the sector."""
+        """Report a bad sector for a member that md has failed, if this run's kernel logs them."""
         if self._logs_sectors and self.world.quirks.kernel_md:
             self.world.load["members failed for a bad sector"] += 1
             array.host.event(BadSectors(array.uuid, _whole(0), device))
@@ -98,7 +98,7 @@ class Medium:
         return not isinstance(value, Lost)
 
     def met(self, array, kind, blocks):
-        """By a step: what is unreadable, and whether the driver may pass it."""
+        """Return the unreadable ranges in a sync step, and whether the step may go past them."""
         found = [b for b in blocks if array.sources(b) and isinstance(self.best(array, b), Lost)]
         needs_listing = array.recovering and kind not in LOOKING
         listed = all(self.is_listed(array.state, block) for block in found)
@@ -108,7 +108,7 @@ class Medium:
 
     @staticmethod
     def best(array, block):
-        """The first copy that can be read; if there is none, the filler for it."""
+        """Return the block's first readable copy, or filler if no copy is readable."""
         values = [leg.disk.data[block] for leg in array.sources(block)]
         return next((value for value in values if not isinstance(value, Lost)), Filler(values[0]))
 
@@ -118,7 +118,7 @@ class Medium:
         for member in state.members if state.released else state.in_sync:
             if (disk := self.world.disk_of(member.device)) is None:
                 continue
-            if state.released:  # the administrator has confirmed that
+            if state.released:  # by releasing the array, the administrator has accepted the loss
                 disk.data = without_losses(disk.data)
             for block, value in enumerate(disk.data[: size_blocks(state)]):
                 if isinstance(value, Filler) and not self.is_listed(state, block):

@@ -1,7 +1,7 @@
-"""The invariants of docs/internals/INVARIANTS.md, checked by wall truth wherever the world changes.
+"""Checks of `docs/internals/INVARIANTS.md` against the true state of the simulated world.
 
-Each method is called by a model at the moment the thing happens; the number of the
-invariant stands in the message. `periodic` compares members now and then.
+The models call a method of `Checkers` whenever something relevant happens, and `periodic` compares
+the members regularly. Numbers in brackets, in messages and in titles, are those of the invariants.
 """
 
 from __future__ import annotations
@@ -50,40 +50,41 @@ if TYPE_CHECKING:
 EFFECTS_MAX = 400
 MESSAGES_PER_S_MAX = 4000
 NEVER_VAIN = (CreateArray, AdoptArray, AddMember, RemoveMember, ReAddMember)
-"""Changes that are never done without a commit."""
+"""Changes that are never no-ops, so the answer "done" implies a commit."""
 
 
 class Violation(AssertionError):
-    """An invariant does not hold; the text says which, when and where."""
+    """A broken invariant. The message gives the time, the invariant's number and the details."""
 
 
 class Checkers:
     def __init__(self, world: World) -> None:
         self.world = world
         self.snapshots = Snapshots(world)
-        self.on_read = lambda array, block, value: None  # a world's own check
+        self.on_read = lambda array, block, value: None  # a hook for an extra check of each read
         self.overtaking = Overtaking(world)
         self.medium = Medium(world)
         self.health = HealthCheck(world)
         self.seen: dict[tuple[str, Stamp], Entry] = {}
         self.newest_seen: dict[str, Entry] = {}
-        self.applied_newest: dict[str, Entry] = {}  # by some md
-        self.committed_newest: dict[str, Entry] = {}  # as some writer says
+        self.applied_newest: dict[str, Entry] = {}  # the newest entries that any host has applied
+        self.committed_newest: dict[str, Entry] = {}  # the newest entries announced as committed
         self.cluster_history: list[ClusterState] = []
         self.durable_term: dict[NodeId, int] = {}
         self.durable: dict[tuple[NodeId, str], Stamp] = {}
         self.applied_by_life: dict[tuple[Life, str], Stamp] = {}
         self.gate_terms: dict[int, Life] = {}
         self.settled: dict[str, tuple[str, Stamp]] = {}
-        self.refused_in: dict[str, int] = {}  # proposals refused before they were done: the term
-        self.on_record: set[str] = set()  # proposals that some entry carries
+        self.refused_in: dict[str, int] = {}  # by proposal: the term in which it was last refused
+        self.on_record: set[str] = set()  # the proposal IDs that have appeared in any entry
         self.acked: dict[tuple[str, int], int] = {}
         self.pinned_seen: dict[tuple[str, int], tuple[int, DeviceId]] = {}
         self.stable_seen: dict[tuple[str, int], int] = {}
         self.lagging_seen: dict[tuple[str, int], tuple[int, Leg]] = {}
         self.sent_in: tuple[int, int] = (0, 0)
         self.fenced_alive: set[Life] = set()
-        self.torn: dict[tuple[str, Life], set[int]] = {}  # last writes of lives without a bitmap
+        # The blocks that each incarnation left half-written in an array without a bitmap.
+        self.torn: dict[tuple[str, Life], set[int]] = {}
 
     def fail(self, text: str) -> NoReturn:
         raise Violation(f"at {self.world.now_us / 1e6:.6f} s: {text}")
@@ -92,7 +93,7 @@ class Checkers:
         if count > limit:
             self.fail(f"(10) {what}: {count}, more than {limit}")
 
-    # --- (1) the gate --------------------------------------------------------------------
+    # --- invariant 1: at most one write gate is open --------------------------------------
 
     def gate_opened(self, host: Host) -> None:
         term = host.gate[0]
@@ -104,11 +105,11 @@ class Checkers:
         self._one_gate(host)
 
     def _has_vote(self, host: Host) -> bool:
-        """By commit, whatever clusterips says by now."""
+        """Whether the committed cluster state lists the host as a voter. clusterips is ignored."""
         cluster, latest = self.newest_cluster(), self.newest_seen.get(CLUSTER_KEY)
         if cluster is not None and cluster.voter(host.node) is not None:
             return True
-        # The gate opens at the commit, before anybody is told of it.
+        # A new writer opens its write gate before it announces the commit that makes it a voter.
         return bool(latest and latest.state.voter(host.node)) and self._committed(latest)
 
     def gated_write(self, host: Host) -> None:
@@ -124,10 +125,10 @@ class Checkers:
                     f"{other.name} (term {other.gate[0]})"
                 )
 
-    # --- (2) stamps, (3) acknowledged changes ----------------------------------------------
+    # --- invariants 2 and 3: versions only increase, and acknowledged changes stay --------
 
     def _see(self, entry: Entry) -> None:
-        """Every entry anybody stores or applies: one state per stamp, nothing lost."""
+        """Check a stored or applied entry: its version is unique, and it undoes no change."""
         key = (entry.key, entry.stamp)
         known = self.seen.get(key)
         if known is entry:
@@ -147,18 +148,16 @@ class Checkers:
             self._none_refused(entry)
 
     def _none_refused(self, entry: Entry) -> None:
-        """What a writer has refused it does not do when a retry comes that was on its way."""
+        """Check that a delayed retry does not execute a proposal that this writer has refused."""
         for proposal in set(entry.recent) - self.on_record:
             self.on_record.add(proposal)
             if self.refused_in.get(proposal) == entry.stamp.term:
                 self.fail(f"(3) {proposal} was refused, now {entry.key} {entry.stamp} carries it")
 
-    # --- what was given back ----------------------------------------------------------------
-
     def _stays_gone(self, entry: Entry, before: Entry | None) -> None:
-        """What was released comes back by an adoption only, and begins anew then.
+        """Check that a released array returns only through --adopt.
 
-        Not what a writer wanted to release, and had no quorum for.
+        A release that never reached a quorum is exempt, because a later writer may discard it.
         """
         if before is None or not _released(before) or _released(entry):
             return
@@ -177,7 +176,7 @@ class Checkers:
         return newest is not None and _released(newest)
 
     def given_back(self, uuid: ArrayId) -> None:
-        """Whoever asked for the release is told that it is done."""
+        """After --release reports success, check that members are plain and no voter runs it."""
         newest = self.newest_seen[uuid].state
         assert isinstance(newest, ArrayState)
         for member in newest.writable if newest.released else ():
@@ -189,12 +188,12 @@ class Checkers:
                 self.fail(f"(3) {newest.name} was released, but {host.name} runs it")
 
     def not_forgotten(self, uuid: str) -> list[str]:
-        """Who still remembers a released array, in quiet times."""
+        """List the leftovers of a released array. A settled cluster must have none."""
         cluster, newest = self.newest_cluster(), self.newest_seen[uuid]
         gone = {g.array: g.stamp for g in cluster.gone} if cluster is not None else {}
         wish = self.world.workload.wishes.get(newest.recent[-1]) if newest.recent else None
         if wish is not None and isinstance(wish.change, AdoptArray) and wish.is_unknown:
-            return []  # a node has stored the next adoption, which a later writer may commit
+            return []  # a node may have stored a new adoption, which a later writer can commit
         if newest.stamp > gone.get(ArrayId(uuid), ZERO):
             return [f"{uuid} is released, but not forgotten"]
         return [
@@ -204,7 +203,7 @@ class Checkers:
         ]
 
     def _shape(self, entry: Entry, before: Entry | None) -> None:
-        """For the load; and what a growth brings back of a larger array of before may be lost."""
+        """Count reshapes for the statistics, and forget old writes to space that a growth adds."""
         was, state = before.state if before else None, entry.state
         if not isinstance(was, ArrayState) or not isinstance(state, ArrayState):
             return
@@ -220,7 +219,7 @@ class Checkers:
             self.world.load["sizes_grown" if grown else "sizes_shrunk"] += 1
 
     def _forget_from(self, array: ArrayId, end: int) -> None:
-        """Nobody was promised what lies in this array from this block on."""
+        """Stop expecting any particular data in the array's blocks from `end` upwards."""
         known: tuple[dict[tuple[str, int], Any], ...] = (
             self.acked,
             self.pinned_seen,
@@ -232,9 +231,9 @@ class Checkers:
                 del seen[key]
 
     def rolled_back(self, entry: Entry, role: int) -> None:
-        """The administrator has given up the writes that this member lacks."""
+        """Forget the writes that were lost by a forced start from an old copy in this role."""
         state = entry.state
-        self.applied_newest[entry.key] = entry  # the stopped state never had the old copy
+        self.applied_newest[entry.key] = entry  # stop comparing the disks with earlier states
         layout = layout_of(state)
         elsewhere = {
             (uuid, block): value
@@ -252,7 +251,7 @@ class Checkers:
                 self.fail(f"(3) {entry.key} {entry.stamp} has lost acknowledged {proposal}")
 
     def answered_done(self, proposal: str, change: Change) -> None:
-        """A client was told that its change is committed (or had been true before)."""
+        """Record that a client was told "done". From now on, no entry may lose that change."""
         for entry in self.committed_newest.values():
             if proposal in entry.recent:
                 self.settled.setdefault(proposal, (entry.key, entry.stamp))
@@ -276,13 +275,13 @@ class Checkers:
         self.world.witnesses.persisted(host, entry)
 
     def witness_stores(self, witness, entry):
-        """It may have a writer's entry before any node has stored that."""
+        """Record an entry stored by the witness, which may get it before any node has stored it."""
         self._see(entry)
         where = witness, entry.key
         self.durable[where] = max(entry.stamp, self.durable.get(where, ZERO))
 
     def sending(self, host: Host, effect: Send) -> None:
-        """What leaves the host must be durable if it says so."""
+        """Check an outgoing message. Votes and acknowledgements must be durable by now."""
         message = effect.message
         if isinstance(message, ProposeReply) and message.state == "refused":
             key = self.settled.get(message.proposal, ("",))[0]
@@ -311,7 +310,7 @@ class Checkers:
         if count > MESSAGES_PER_S_MAX * len(self.world.hosts):
             self.fail(f"(10) more than {count} messages in one second")
 
-    # --- (4) applied in order, committed ---------------------------------------------------
+    # --- invariant 4: nodes apply only committed entries, and in order --------------------
 
     def applied(self, host: Host, entry: Entry, problem: str) -> None:
         self._see(entry)
@@ -328,7 +327,7 @@ class Checkers:
             self.world.load["apply_problems"] += 1
 
     def _called_committed(self, host: Host, entry: Entry) -> None:
-        """A writer tells others to apply this entry."""
+        """Check that an entry which a host treats as committed really is, and record the commit."""
         newest = self.committed_newest.get(entry.key)
         if newest is not None and newest.stamp >= entry.stamp:
             return
@@ -348,7 +347,7 @@ class Checkers:
             self.cluster_history.append(entry.state)
 
     def _no_fork(self, entry: Entry) -> None:
-        """There is one history here, so no stale or rolled-back member may be called forked."""
+        """Check that `is_forked` flags no stale or rolled-back member, since runs never fork."""
         for disk in self.world.disks.values():
             record = disk.superblock
             if record is None or record.key != entry.key or disk.plain:
@@ -358,7 +357,7 @@ class Checkers:
                 self.fail(f"(2) {disk.path} at {record.stamp} counts as a fork of {entry.stamp}")
 
     def _committed(self, entry: Entry) -> bool:
-        """A majority of a recent voter set has it on stable storage."""
+        """Whether a majority of a recent voter set has stored the entry durably."""
         sets = self.cluster_history[-2:]
         for newer in (entry, self.newest_seen.get(CLUSTER_KEY)):
             if newer is not None and isinstance(newer.state, ClusterState):
@@ -383,7 +382,7 @@ class Checkers:
         return enough
 
     def stopped(self, host: Host, kept: tuple[ArrayId, ...]) -> None:
-        """A daemon says that it may end: unless its time was out, in order."""
+        """Check that a daemon exits cleanly, unless its shutdown has timed out."""
         if host.stop_asked_ms < 0:
             self.fail(f"(9) {host.name} stops unasked")
         if host.clock_ms() - host.stop_asked_ms >= SHUTDOWN_MS:
@@ -401,7 +400,7 @@ class Checkers:
                 self.fail(f"(9) {host.name} stops in order but runs {state.name} as committed")
 
     def _forget_reads_of_returning(self, state):
-        """What was read of an unfinished write has gone with the member's failure."""
+        """Forget reads from members that are now recovering, since a recovery overwrites them."""
         if isinstance(state, ArrayState):
             back = {m.device for m in state.members if m.state is MemberState.RECOVERING}
             for where, (_, source) in list(self.pinned_seen.items()) if back else ():
@@ -417,7 +416,7 @@ class Checkers:
         self.world.load["deaths"] += 1
         self.overtaking.host_died(host)
 
-    # --- (5) failed members ----------------------------------------------------------------
+    # --- invariants 5 and 7: reads are current and stable ---------------------------------
 
     def app_write_acked(self, array: MdArray, write: Write) -> None:
         name = array.host.name
@@ -449,8 +448,8 @@ class Checkers:
         self.on_read(array, block, value)
         first = leg is array.sources(block)[0] and not self._failed_here_alone(array, leg, block)
         if array.pinned and first and self._failed_elsewhere(array, leg):
-            # Others read another member already; this host must still agree with itself,
-            # and with whatever any host has read from the same member.
+            # Other hosts already read from the next member. This host must still agree with its
+            # own earlier reads, and with every host's earlier reads of this member.
             seen, source = self.pinned_seen.get(where, (0, leg.device))
             if 0 < value < seen and source == leg.device:
                 self.fail(f"(7) {array.host.name} reads {value} after {seen} from block {block}")
@@ -466,8 +465,10 @@ class Checkers:
             self.pinned_seen[where] = (value, leg.device)
 
     def _failed_here_alone(self, array: MdArray, leg: Leg, block: int) -> bool:
-        """Whether this host has gone over to it before that was committed: if it dies now, nobody
-        else has read what it was writing there."""
+        """Whether this host reads `leg` only because of a failure that is not yet committed.
+
+        If the host dies now, no other host will have seen its unfinished writes on `leg`.
+        """
         state = next((s for s in self.newest_committed() if s.uuid == array.uuid), None)
         used = {m.device for m in state.in_sync} if state is not None else set()
         roles = array.layout.roles[block]
@@ -475,10 +476,10 @@ class Checkers:
         return any(x.faulty and x.role in earlier and x.device in used for x in array.legs)
 
     def _failed_elsewhere(self, reader: MdArray, leg: Leg) -> bool:
-        """Whether another host has gone over to the next member, and this one will any moment."""
+        """Whether another host has already stopped using this member, which `reader` still uses."""
         entry = self.applied_newest.get(reader.uuid)
         own = self.applied_by_life.get((reader.host.life, reader.uuid), ZERO)
-        # That host may have died since, or have started without the member.
+        # A host that applied the failure may have died since, or started without the member.
         missed = entry.state if entry is not None and own < entry.stamp else None
         if isinstance(missed, ArrayState) and all(m.device != leg.device for m in missed.writable):
             return True
@@ -487,7 +488,7 @@ class Checkers:
         return any(one.faulty for one in there)
 
     def _stable(self, array: MdArray, block: int, value: int) -> None:
-        """Once its writer is dead for long enough, a block does not change back any more."""
+        """Check that a block never reverts once the host that wrote it has long been dead."""
         after_us = self.world.quirks.stable_after_us
         hosts = self.world.hosts
         writer = hosts[block % len(hosts)]
@@ -504,10 +505,10 @@ class Checkers:
     def pinned(self, host: Host, array: MdArray) -> None:
         self.world.load["pins"] += 1
 
-    # --- (6) windows -----------------------------------------------------------------------
+    # --- invariant 6: no other node writes to a window while it is copied -----------------
 
     def copying(self, host: Host, array: MdArray, block: int, source: Leg) -> None:
-        """A block is read or written by a resync: nobody else may write to it."""
+        """Check that no host can write to a block while a sync reads or writes it."""
         if array.uuid in self.world.workload.paused:
             self.fail(f"(6) {host.name} copies in {array.uuid}, which is paused")
         for other in self.world.hosts:
@@ -534,7 +535,7 @@ class Checkers:
         return inside or array.host.md.hold_all or not array.started
 
     def hold_moves(self, array: MdArray) -> None:
-        """A host moves a hold: an error at this very moment may hang its md for ever."""
+        """With `serial_holds`, check that no two hosts move a suspended range at the same time."""
         self.world.load["holds_moved"] += 1
         for other in self.world.hosts if self.world.quirks.serial_holds else ():
             there = (
@@ -561,7 +562,7 @@ class Checkers:
                     f"(6) {array.host.name} writes block {write.block} while {other.name} copies it"
                 )
 
-    # --- (7) dead lives and their bits -------------------------------------------------------
+    # --- invariant 7: dead incarnations are fenced, and their dirty chunks resynced -------
 
     def _lives_ended(self, entry: Entry, before: Entry | None) -> None:
         state = entry.state
@@ -575,7 +576,7 @@ class Checkers:
                 self.fail(f"(7) {slot.life.boot_id} is ended in {state.name} but not fenced")
 
     def _may_write(self, life: Life, state: ArrayState) -> bool:
-        """The life is there, or frozen, and has not stopped this array."""
+        """Whether the incarnation, even if frozen, still runs the array and is not locked out."""
         owner = self.world.lives.get(life)
         alive = owner is not None and owner.md_up and owner.life == life
         if self.world.locked_out(life, [self.world.disk_of(m.device) for m in state.writable]):
@@ -583,14 +584,14 @@ class Checkers:
         return alive and owner is not None and state.uuid in owner.md.arrays
 
     def confirmed_by_time(self, host: Host, life: Life) -> None:
-        """A provider said that a watchdog has ended this life, and the writer may believe it."""
+        """If the writer accepts that a watchdog has fenced the incarnation, check that it has."""
         if host.core is None or life not in host.core.view().fenced:
             return
         world = self.world
         world.load["fenced_by_time"] += 1
         died_us = world.dead_at_us.get(life)
         if died_us is None and not world.lives[life].md.arrays:
-            self.fenced_alive.add(life)  # it can do no harm, and must not begin to
+            self.fenced_alive.add(life)  # harmless without arrays, but it must never start one
         elif died_us is None:
             self.fail(f"(7) {life.boot_id} is fenced by its watchdog, but lives")
         elif world.now_us < died_us + world.timing.device_timeout_ms * 1000:
@@ -614,7 +615,7 @@ class Checkers:
             if len({d.data[block] for d in disks if array.layout.holds(d.role, block)}) > 1:
                 self.fail(f"(7) {host.name} zeroes slot {index}: block {block} still differs")
 
-    # --- members, disks ----------------------------------------------------------------------
+    # --- checks of the disks' metadata and data -------------------------------------------
 
     def disk_written(self, host: Host, disk: Disk) -> None:
         self.snapshots.written(host, disk)
@@ -625,11 +626,11 @@ class Checkers:
             self.fail(f"(8) {host.name}, a spectator, writes to {disk.path}")
 
     def erased(self, host: Host, disk: Disk) -> None:
-        """No array has it, and no node that lives uses it; for spectators nothing waits."""
+        """Check that a disk being erased is in no array, and that only spectators still use it."""
         self.disk_written(host, disk)
         for state in self.newest_arrays():
             has = disk.device is not None and state.member(disk.device) is not None
-            if has and not state.released:  # what was faulty then is nobody's
+            if has and not state.released:  # a released array's faulty members may be erased
                 self.fail(f"(3) {host.name} erases {disk.path}, a member of {state.name}")
         for other in self.world.hosts:
             arrays = other.md.arrays.values() if other.md_up and not other.spectator else ()
@@ -648,7 +649,7 @@ class Checkers:
         self.world.load["late_superblocks"] += 1
 
     def superblocks_behind(self, state: ArrayState) -> list[str]:
-        """Members whose superblock is not the newest commit: a cold start reads them."""
+        """Describe the members whose superblock lacks the newest commit, for a settling run."""
         newest = self.committed_newest[state.uuid].stamp
         disks = [d for m in state.writable if (d := self.world.disk_of(m.device)) is not None]
         behind = [d for d in disks if d.superblock is None or d.superblock.stamp < newest]
@@ -663,7 +664,7 @@ class Checkers:
             self.fail(f"(7) {host.life.boot_id} was called fenced, and starts {state.name}")
         newest = self.applied_newest.get(state.uuid)
         if newest is None or not isinstance(newest.state, ArrayState) or _released(newest):
-            return  # adopted: what it was before does not count any more
+            return  # the array was just adopted, so its earlier states are irrelevant
         for leg in array.legs:
             member = newest.state.member(leg.device)
             stale = member is None or member not in newest.state.in_sync
@@ -676,7 +677,7 @@ class Checkers:
                 self.fail(f"(9) {host.name} loses {uuid} for a stop that {other.name} refuses")
 
     def newest_array(self, uuid: str) -> ArrayState | None:
-        """As committed: where every node has left it, no md applies it any more."""
+        """Return the array's newest committed state, even if no host has applied it."""
         known = (self.applied_newest.get(uuid), self.committed_newest.get(uuid))
         entry = max((e for e in known if e is not None), key=lambda e: e.stamp, default=None)
         return entry.state if entry is not None and isinstance(entry.state, ArrayState) else None
@@ -690,15 +691,18 @@ class Checkers:
         return self.cluster_history[-1] if self.cluster_history else None
 
     def periodic(self) -> None:
-        """Members in sync have what was acknowledged; where they differ a bit says so."""
+        """Check that in-sync members have all acknowledged writes, and differ only where marked."""
         self.health.periodic()
         for entry in list(self.applied_newest.values()):
             if isinstance(entry.state, ArrayState):
                 self._compare(self._without_dropped(entry.state))
 
     def _without_dropped(self, state):
-        """A failure counts once it is committed and every md has stopped reading the member, even
-        if no node has finished applying it. Plain md takes it from a released array's members."""
+        """Return `state` without the members that a commit has failed and that no md still reads.
+
+        Such a failure counts even before any node has finished applying the commit. For a released
+        array it counts too, because plain md finds it in the superblocks.
+        """
         newest = self.committed_newest[state.uuid].state
         arrays = [h.md.arrays.get(state.uuid) for h in self.world.hosts if h.md_up]
         read = {
@@ -710,7 +714,7 @@ class Checkers:
         return replace(state, members=tuple(m for m in state.members if m.device in kept))
 
     def copies(self, state: ArrayState) -> list[dict[DeviceId, int]]:
-        """By block: what each member in sync with a copy of it holds."""
+        """Return, for each block, the value on every in-sync member that stores a copy."""
         found = ((m.role, self.world.disk_of(m.device)) for m in state.in_sync)
         disks = {role: disk for role, disk in found if disk and not disk.rolled_back}
         return [
@@ -739,9 +743,9 @@ class Checkers:
                 self.fail(f"(6) block {block} differs with no bit set: {values}")
 
     def _under_way(self, state: ArrayState) -> set[int]:
-        """Blocks being written or copied right now."""
+        """Return the blocks whose copies may differ because a write or a sync is unfinished."""
         blocks: set[int] = set()
-        for life in state.running:  # the commit that ends the life must see to these
+        for life in state.running:  # excused only until `EndLife`, which must schedule a resync
             blocks |= self.torn.get((state.uuid, life), set())
         for host in self.world.hosts:
             array = host.md.arrays.get(state.uuid) if host.md_up else None

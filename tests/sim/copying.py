@@ -1,7 +1,7 @@
-"""Copying in a simulated shell: the steps of a pass, block by block, as far as md would go.
+"""The simulated execution of a sync, one block at a time. Each `LimitSync` is one *step*.
 
-A step may be cut short, leave blocks out, or be overtaken by a stop; it says how much it was to
-copy and how much it has copied. Each block is read, and behind the gate written, by itself.
+A step may end early, skip blocks or be cancelled by `StopSync`. Its reply says how much was planned
+and how much was copied. The embedded driver checks the write gate per block, the kernel's per step.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 GATE_SHUT = "the gate is shut"
 INTERRUPTED = "interrupted: a member came or went"
 BESIDE_RECOVERY = (SyncKind.RECOVER, SyncKind.BITMAP, SyncKind.REPAIR)
-"""What is done while a member has to recover."""
+"""The kinds of sync that may run while a member is recovering."""
 
 
 @dataclass
 class Lead:
-    """A step that md begins before it is asked for; stands in for that LimitSync."""
+    """A sync step that md begins ahead of its `LimitSync`. `asked` is that effect, once it came."""
 
     array: ArrayId
     serial: int
@@ -40,7 +40,7 @@ class Lead:
 
 
 class Copying:
-    """The part of an :class:`ArrayShell` that copies."""
+    """The mixin of `ArrayShell` that runs syncs."""
 
     host: Host
     world: World
@@ -67,12 +67,12 @@ class Copying:
         self.done(effect, None)
 
     def stop_sync(self, effect: StopSync) -> None:
-        """Answered when nothing is copied any more: the present block, and steps not begun."""
+        """Stop the sync, and reply once the current block is copied and md is not jammed."""
         array = self.md(effect.array)
         if array is not None and array.sync is not None:
             array.sync.stopping = array.sync.voided = True
             if array.jammed and (last := array.last_copies()):
-                array.free_hold(last)  # nobody else would: it stays in use
+                array.free_hold(last)  # a last copy is never failed, so no commit would free md
             if array.sync.copying or array.jammed:
                 self.host.later(500, self.stop_sync, effect)
                 return
@@ -128,7 +128,7 @@ class Copying:
         blocks = [block for block in range(SIZE_SECTORS // BLOCK_SECTORS) if mask >> block & 1]
         planned = len(blocks)
         if self.host.outlives and not isinstance(effect, Lead) and not self.gate_lets_through():
-            # Asked once, here: md copies on by itself.
+            # The kernel copies a whole step by itself, so the write gate is checked only here.
             self._reached(effect, 0, 0, 0, SIZE_SECTORS, GATE_SHUT)
             return
         sync.unreadable, listed = self.world.check.medium.met(array, sync.kind, blocks)
@@ -140,15 +140,15 @@ class Copying:
             self.world.load["copies_cut_short"] += 1
             if self._cut_short(effect, sync, planned):
                 return
-            left_out = blocks.pop(self.world.rng.randrange(planned))  # md says so
+            left_out = blocks.pop(self.world.rng.randrange(planned))  # the reply's count shows this
             sync.left_out |= array.whole(1 << left_out)
         self.world.load["windows"] += 1
         sync.copying, sync.mismatched = True, 0
-        sync.has_thread |= array.clean  # as in start_sync
+        sync.has_thread |= array.clean  # a pending failure delays the start of md's sync thread
         self._copy_next(effect, array, sync, deque(blocks), (planned, 0))
 
     def _cut_short(self, effect: LimitSync, sync: Sync, planned: int) -> bool:
-        """The step ends at once, with a problem or just short of its end; or it goes on."""
+        """End the step at once, with or without an error, or return False to let it run."""
         draw = self.world.rng.random()
         if draw < 0.3:
             self._reached(effect, 0, planned, 0, SIZE_SECTORS, "the resync was interrupted")
@@ -157,7 +157,7 @@ class Copying:
         return draw < 0.6
 
     def _unanswered(self, effect: LimitSync) -> None:
-        """A step that a stop overtakes may stay without an answer."""
+        """End a step without a reply, which the driver may do after a `StopSync`."""
         self._answer(effect, None)
 
     def _reached(
@@ -194,7 +194,7 @@ class Copying:
         blocks: deque[int],
         count: tuple[int, int],
     ) -> None:
-        """Read one block and, behind the gate, write it; count: (planned, copied)."""
+        """Read the next block and schedule its write. `count` is (planned, copied) in blocks."""
         again = (effect, array, sync, blocks, count)
         if sync.stopping:
             sync.copying = False
@@ -220,7 +220,7 @@ class Copying:
         block = blocks[0]
         under_way = [*(w for w in array.in_flight if w.pending), *array.held]
         if any(write.block == block for write in under_way) and not sync.interrupted:
-            self.host.md_later(1000, self._copy_next, *again)  # md's own barrier
+            self.host.md_later(1000, self._copy_next, *again)  # md's barrier awaits local writes
             return
         sources = array.sources(block)
         problem = INTERRUPTED if sync.interrupted else "" if sources else "no member in sync"
@@ -251,7 +251,7 @@ class Copying:
     ) -> None:
         block = blocks.popleft()
         self.world.check.copying(self.host, array, block, source)
-        recovers = sync.kind is SyncKind.RECOVER  # then md writes to who recovers, only
+        recovers = sync.kind is SyncKind.RECOVER  # a recovery writes only to recovering members
         targets = [leg for leg in array.holders(block) if not (recovers and leg.in_sync)]
         if sync.kind in LOOKING:
             self.world.load["blocks_compared"] += 1

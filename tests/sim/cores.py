@@ -1,4 +1,4 @@
-"""The core under test, as a simulated host starts it."""
+"""Construction of the production core for a simulated host."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CLUSTER_NAME = "sim"
 
 
 def node_core(host: Host) -> Node:
-    """The real core with what the host's state directory remembers."""
+    """Build the production core from the contents of the host's state directory."""
     store, quirks = host.store, host.world.quirks
     limits = SyncLimits(
         window_min_sectors=2 * BLOCK_SECTORS,
@@ -45,6 +45,6 @@ def node_core(host: Host) -> Node:
         left=store.left.values(),
     )
     node.keeper.re_adder.delay_ms = quirks.re_add_delay_ms
-    node.keeper.unowned.delay_ms = 300  # the trouble of a seed is short
+    node.keeper.unowned.delay_ms = 300  # short enough to expire within a run's fault phase
     node.env.may_lose_bits = lambda _: host.world.check.overtaking.on
     return node

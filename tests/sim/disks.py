@@ -1,9 +1,9 @@
-"""Shared disks of the simulated world: superblock, rings, bitmap slots and a few dozen blocks.
+"""The simulated shared disks, each with a superblock, rings, bitmap slots and `BLOCKS` data blocks.
 
-A block stands for `BLOCK_SECTORS` sectors and holds one number: 0 when fresh, else the
-sequence number of the write that put it there (each block has one writing host, so a larger
-number is a newer write). Bitmap slots have a bit for each block; a chunk of the bitmap may be
-several blocks, whose bits are then set and cleared together.
+A block stands for `BLOCK_SECTORS` sectors and stores the sequence number of the last write to it.
+Before the first write it stores 0, or a negative number as random data. Only one host writes each
+block, so a larger number means a newer write. A bitmap slot has one bit per block. The bits of all
+blocks in a bitmap chunk are set and cleared together.
 """
 
 from dataclasses import dataclass, field, replace
@@ -18,7 +18,7 @@ EVERY_HOST = -1
 
 
 def whole_chunks(mask: int, chunk_blocks: int) -> int:
-    """The bits of all chunks of which some bit is set."""
+    """Extend a mask of blocks to cover every bitmap chunk that it touches."""
     chunk, out = (1 << chunk_blocks) - 1, 0
     for first in range(0, BLOCKS, chunk_blocks):
         if mask >> first & chunk:
@@ -27,23 +27,22 @@ def whole_chunks(mask: int, chunk_blocks: int) -> int:
 
 
 def mask_of(blocks: range) -> int:
-    """Bits of these blocks."""
     return sum(1 << block for block in blocks)
 
 
 def first_dirty_block(mask: int, from_block: int) -> int:
-    """The next set bit at or above this one, or BLOCKS."""
+    """Return the first block at or above `from_block` whose bit is set, or `BLOCKS` if none is."""
     rest = mask >> from_block
     return from_block + (rest & -rest).bit_length() - 1 if rest else BLOCKS
 
 
 @dataclass(slots=True)
 class Disk:
-    """One shared disk. Failures are per host index (or EVERY_HOST)."""
+    """A shared disk. `bad_writes` and `bad_reads` list the affected hosts, or `EVERY_HOST`."""
 
     path: str
     device: DeviceId | None = None
-    role: int = -1  # the last one that any md gave it
+    role: int = -1  # the RAID role that any host's md last gave this disk
     nonce: bytes = b""
     superblock: Entry | None = None
     torn: bool = False
@@ -55,10 +54,10 @@ class Disk:
     bad_reads: set[int] = field(default_factory=set)
     preempted: set[Life] = field(default_factory=set)
     slow_us: int = 0
-    plain: bool = False  # a superblock without the guard bit
-    given_back: bool = False  # and whoever asked for that was told: it is theirs
-    native_events: int = 0  # what stock md added to the events while it was theirs
-    rolled_back: bool = False  # an old copy that no array has taken into use yet
+    plain: bool = False  # the superblock has no guard bit, so mdadm can assemble the disk
+    given_back: bool = False  # --release has reported success, so the cluster must not write here
+    native_events: int = 0  # how far plain md has raised the event count since --release
+    rolled_back: bool = False  # the disk was reverted to an old copy that no array has accepted yet
     before_nonce: "tuple[DeviceId | None, bytes, Entry | None, bool] | None" = None
 
     def writes_for(self, host: int) -> bool:
@@ -77,12 +76,12 @@ class Disk:
         self.slow_us = 0
 
     def write_nonce(self, device: DeviceId, nonce: bytes) -> None:
-        """Claim the disk for a new device; what stood there can be put back."""
+        """Claim the disk as a new member. `drop_nonce` restores the previous metadata."""
         self.before_nonce = (self.device, self.nonce, self.superblock, self.torn)
         self.device, self.nonce, self.superblock, self.torn = device, nonce, None, False
 
     def claim(self, nonce: bytes) -> None:
-        """A plain member that is to be adopted: only a nonce is written to it."""
+        """Write a nonce but keep the superblock, as for an adoption or a re-add."""
         self.before_nonce = (self.device, b"", self.superblock, self.torn)
         self.nonce = nonce
 
@@ -92,7 +91,7 @@ class Disk:
 
     @property
     def newest(self) -> Stamp:
-        """The newest commit of its array in its superblock or its rings."""
+        """The newest commit version of the disk's array in its superblock or rings."""
         if self.superblock is None:
             return ZERO
         records = (e for e in self.rings.values() if e.key == self.superblock.key)
@@ -108,7 +107,7 @@ class Disk:
         self.before_nonce = None
 
     def is_late_release(self, entry: Entry) -> bool:
-        """As mdcluster.members.proof: it has been adopted again, so the member stays ours."""
+        """Whether the array was adopted again after this --release (see `members/proof.py`)."""
         commits = [one.stamp for one in self.rings.values() if one.key == entry.key]
         return bool(commits) and min(commits) > entry.state.released_at
 

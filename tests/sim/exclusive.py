@@ -1,4 +1,4 @@
-"""Exclusive arrays: their administrators, their invariant, and scenes for planted bugs."""
+"""Exclusive arrays in the simulator: random commands, the check of invariant 4, and a script."""
 
 from mdcluster.core.model import SetExclusive, StartArray, StopArray
 
@@ -25,7 +25,7 @@ def administer(world):
 
 
 def check_start(world, host, state):
-    """A host starts an exclusive array beside another one only for a migration."""
+    """Check that an exclusive array runs on only one host, or on two during a migration."""
     if not state.exclusive:
         return
     world.load["exclusive_starts"] += 1
@@ -34,7 +34,7 @@ def check_start(world, host, state):
     starts = [c for c in changes if isinstance(c, StartArray) and c.array == state.uuid]
     users = [host, *(h for h in world.hosts if h is not host and _can_use(h, state.uuid))]
     migrates = any(c.migrate and c.node == user.node for c in starts for user in users)
-    newest = world.check.committed_newest[state.uuid].state  # the host may be lagging
+    newest = world.check.committed_newest[state.uuid].state  # `state` may be outdated
     listed = any(all(user.life in s.running for user in users) for s in (state, newest))
     if len(users) > 1 + (migrates and listed):
         names = ", ".join(user.name for user in users)
@@ -46,7 +46,7 @@ def _can_use(host, uuid):
 
 
 def second_activation(run):
-    """One node takes the array, and another asks for it."""
+    """One node makes the array exclusive, and a second node then tries to start it."""
     world, load = run.world, run.world.workload
     first, second = world.hosts[:2]
     load.wish(SetExclusive(load.arrays[0], True, first.node))

@@ -1,4 +1,4 @@
-"""What goes wrong, by name: each method makes one fault happen now, and mends it later."""
+"""The faults of a simulated run. Each public method injects one fault and schedules its end."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ FAULTS = (
 
 
 class Faults:
-    """The faults of one run. boot: start the daemon of a host again, if it is down."""
+    """Injects faults by name. `boot` restarts a host's daemon if it is down."""
 
     def __init__(self, world: World, boot: Callable[[Host], None]) -> None:
         self.world = world
@@ -44,7 +44,7 @@ class Faults:
         self.boot = boot
 
     def _any_host(self) -> Host:
-        """Any host; the one with the open gate more often than others."""
+        """Pick a random host, with a bias towards the writer."""
         for host in self.world.hosts:
             if host.up and host.gate_open() and self.rng.random() < 0.3:
                 return host
@@ -97,7 +97,7 @@ class Faults:
         self.world.network.clogged_until[a, b] = until_us
 
     def _spoil(self, which: str, host: int) -> None:
-        """A disk refuses reads or writes of a host, or of all, for a while."""
+        """Make a disk fail I/O from `host` for a while. `which` is "bad_reads" or "bad_writes"."""
         disks = list(self.world.disks.values())
         if not disks:
             return
@@ -137,7 +137,7 @@ class Faults:
             self._for_a_while("fsync_late_us", self.rng.randrange(100_000, 2 * SECOND_US))
 
     def lost_state(self) -> None:
-        """One at a time, after the last has all back: a minority's loss is survived."""
+        """Erase a voter's state directory, but only if all voters have recovered from a loss."""
         keys = self.world.check.committed_newest.keys()
         whole = [h for h in self.world.hosts if keys and keys <= h.store.entries.keys()]
         voters = [h for h in self.world.hosts if h.boots and not h.spectator]
@@ -157,7 +157,7 @@ class Faults:
         self._any_host().shut_down()
 
     def stage(self) -> None:
-        """At the next effect of some kind the role moves, or the host stalls or ends."""
+        """At a random step of a change, transfer the writer role or stop, kill or freeze a host."""
 
         def act(host: Host) -> None:
             kind = self.rng.choice(("hand over", "hand over", "stop", "kill", "freeze"))
@@ -177,11 +177,11 @@ class Faults:
         self.world.at_stage = (tuple(self.rng.sample(STAGES, 4)), act)
 
     def hold_slow(self) -> None:
-        """Writes drain slowly on one host, or its kernel has other things to do."""
+        """Make one host slow to suspend ranges, as if its writes drained slowly."""
         self._for_a_while("holds_late_us", self.rng.randrange(50_000, 3 * SECOND_US))
 
     def answers_late(self) -> None:
-        """Superblocks are written, but the host takes its time to say so."""
+        """Delay one host's `SuperblocksWritten` events, but not the writes themselves."""
         self._for_a_while("answers_late_us", self.rng.randrange(100_000, 4 * SECOND_US))
 
     def _for_a_while(self, what: str, value: int) -> None:
@@ -191,14 +191,14 @@ class Faults:
         self.world.after_us(self.rng.randrange(300_000, 3 * SECOND_US), setattr, host, what, 0)
 
     def copy_short(self) -> None:
-        """Copies do less than they were to, and say so."""
+        """Make sync steps copy less than planned for a while. Their replies show the shortfall."""
         quirks = self.world.quirks
         quirks.copies_short = self.rng.choice((0.1, 0.3, 1.0))
         after_us = self.rng.randrange(300_000, 3 * SECOND_US)
         self.world.after_us(after_us, setattr, quirks, "copies_short", 0.0)
 
     def disks_unseen(self) -> None:
-        """A host, often the writer, sees no disk of an array."""
+        """Hide all members of an array from one host, which is often the writer."""
         host, state = self._any_host(), self.world.workload.array()
         disks = [self.world.disk_of(m.device) for m in state.members] if state is not None else []
         for disk in [disk for disk in disks if disk is not None]:

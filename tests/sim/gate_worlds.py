@@ -1,7 +1,7 @@
-"""Worlds with error gates: one outage after another, with commits and daemon restarts in them.
+"""Simulated runs with error gates: a series of path outages, with commits and daemon restarts.
 
-Two more invariants hold here. A member is failed only after an outage of its own that outlasts
-the retry time. No node leaves the array, not even if it alone cannot reach the last copy.
+These runs check two more invariants. A member is failed only if its outage exceeds the retry time
+and spares another member. No node leaves the array, even if it alone cannot reach the last copy.
 """
 
 from functools import partial
@@ -16,13 +16,13 @@ from tests.sim.swarm import Mix
 from tests.sim.world import Quirks
 
 SHARE = 19
-"""One seed in so many."""
+"""Seeds divisible by this number use error gates, unless `run.mix_of` picks another kind first."""
 RETRY_US = RETRY_MS * 1000
 LOOK_US = 100_000
 
 
 class Outages:
-    """Each kind of outage is a method that starts it, and returns how long it lasts."""
+    """Injects outages in turn. Each public method starts one, and returns its duration in us."""
 
     def __init__(self, kinds, restarts, run):
         self.run, self.world, self.rng = run, run.world, run.rng
@@ -36,7 +36,7 @@ class Outages:
         return self._cut(self.rng.choice(self._members()), self._anyone(), self._short_us())
 
     def of_all(self):
-        """The members return one by one."""
+        """Make all members unreachable for longer than the retry time. They return one by one."""
         host, for_us = self._anyone(), self._long_us()
         return max(self._cut(one, host, for_us + self._short_us()) for one in self._members())
 
@@ -46,7 +46,7 @@ class Outages:
         return self._cut(device, self._anyone(), self._long_us())
 
     def crossed(self):
-        """Each of two hosts loses another member. Slow commits let their reports cross."""
+        """Two hosts each lose a different member. Slow commits make their reports overlap."""
         devices, for_us = self._members()[:2], self._long_us()
         self.may_fail.update(devices)
         for host in self.world.hosts:
@@ -85,7 +85,7 @@ class Outages:
         kind = self.rng.choice(self.kinds)
         world.load[f"outages, {kind}"] += 1
         for_us = getattr(self, kind)()
-        if self.rng.random() < 0.6:  # a commit, so that superblocks are written
+        if self.rng.random() < 0.6:  # commit something, so that superblocks are written meanwhile
             at_us = self.rng.randrange(for_us // 2)
             world.after_us(at_us, world.workload.wish, MarkMembers(self.uuid))
         if self.rng.random() < self.restarts:
@@ -93,14 +93,14 @@ class Outages:
         world.after_us(for_us + LOOK_US, self._next)
 
     def _is_calm(self):
-        """Everyone has seen the last outage end; otherwise two would count as one."""
+        """Whether all hosts have seen the last outage end, so that the next cannot extend it."""
         arrays = [host.md.arrays.get(self.uuid) for host in self.world.hosts]
         if not all(array and array.host.up and array.clean for array in arrays):
             return False
         if any(x.parked or any(gate.in_outage for gate in x.gates.values()) for x in arrays):
             return False
         if any(host.core.commits.outages._since_ms for host in self.world.hosts):
-            return False  # a rewrite of current superblocks has failed, and awaits its retry
+            return False  # a superblock write has failed, and its retry is still pending
         return not self.world.check.superblocks_behind(self.world.array(self.uuid))
 
     def _restart(self):

@@ -1,10 +1,10 @@
-"""md behind error gates (ERROR-GATE.md), moved by the kernel driver's own state machine.
+"""A model of md behind error gates, driven by the kernel driver's real state machine.
 
-A path error closes the gate, which then holds all I/O of that member below md: writes stay in
-flight, and reads give no answer. Only a running daemon probes, retries, reports and releases.
+A path error closes the member's error gate, which then holds all its I/O below md: writes stay in
+flight, and reads do not return. Only a running daemon probes, retries, reports and releases I/O.
 
-Without an I/O lease all gates are closed. A reservation conflict passes the gate. A sync meets
-errors as it does without gates. Not modelled: other errors that pass, and `no_path = "fail"`.
+Without an I/O lease, all error gates are closed. A reservation conflict passes through to md. Syncs
+bypass the error gates. Other errors that pass through, and `no_path = "fail"`, are not modelled.
 """
 
 from collections import defaultdict
@@ -36,12 +36,10 @@ TICK_US = int(TICK_S * 1_000_000)
 class GatedArray(MdArray):
     def __init__(self, host, state, slot):
         super().__init__(host, state, slot)
-        self.gates = defaultdict(lambda: MemberFailure(POLICY))  # by leg
-        self.parked = []  # (write, leg, the leg whose gate holds it)
+        self.gates = defaultdict(lambda: MemberFailure(POLICY))  # each `Leg`'s error gate
+        self.parked = []  # waiting writes: (write, target member, member whose error gate holds it)
         self._tended = set()
         self._read_held = False
-
-    # --- I/O -----------------------------------------------------------------------------
 
     def _has_path(self, leg):
         return leg.disk.reads_for(self.host.index) and leg.disk.writes_for(self.host.index)
@@ -60,7 +58,7 @@ class GatedArray(MdArray):
         return super().may_read(leg, block) and not held
 
     def _holds(self, leg):
-        """Send a request to the gate; whether it stays there."""
+        """Send a request to the member's error gate, and return whether the gate holds it."""
         gate = self.gates[leg]
         if self.host.md.hold_all:
             return True
@@ -71,10 +69,10 @@ class GatedArray(MdArray):
         return gate.position is Position.CLOSED
 
     def _set_write_bit(self, write):
-        return []  # `land` writes it, through the gates
+        return []  # `land` writes the bit instead, so that it passes through the error gates
 
     def land(self, life, write, leg):
-        """No data is written before every member has the bit, or has been released."""
+        """Write the data once the bitmap bit is on every member that has not been released."""
         if self.host.life != life or write not in self.in_flight:
             return
         if self.gates[leg].phase is Phase.RELEASED:
@@ -98,12 +96,12 @@ class GatedArray(MdArray):
             super().land(life, write, leg)
 
     def _fail_by_itself(self, leg):
-        """After a bitmap write error, md acknowledges what is in flight (KERNEL.md, limit 1)."""
+        """Fail a member for a bitmap write error, without blocking writes (KERNEL.md, limit 1)."""
         if not self.is_last_good(leg):
             leg.faulty = True
 
     def crash(self):
-        """A write that has not passed its gate reaches nothing; one that has, has its bit."""
+        """Discard pending member writes. Any write that passed its error gate has landed."""
         for write in self.in_flight:
             write.pending = []
         super().crash()
@@ -128,7 +126,7 @@ class GatedArray(MdArray):
     def _read_failed(self, leg):
         self._read_held |= self._holds(leg)
 
-    # --- the daemon's part, as in mdcluster.md.kernel.gates and .failing -------------------
+    # --- the daemon's part, as in `mdcluster.md.kernel.gates` and `mdcluster.md.kernel.failing` ---
 
     def _tend(self, leg):
         if self.host.up and leg not in self._tended:
@@ -165,11 +163,11 @@ class GatedArray(MdArray):
             self._retry()
 
     def _is_preempted(self):
-        """As the executor, before it reports a failure."""
+        """Whether this host is preempted. The executor checks that before it reports a failure."""
         return any(self._has_path(leg) and self._conflicts(leg) for leg in self.legs)
 
     def adopt_gates(self):
-        """A new daemon knows only each gate's position."""
+        """Rebuild each error gate's state from its position, as a new daemon has to."""
         self._tended.clear()
         self.host.world.load["daemon starts with I/O at a gate"] += bool(self.parked)
         for leg, gate in self.gates.items():
@@ -185,20 +183,20 @@ class GatedArray(MdArray):
         for leg in self.legs:
             if leg in dropped:
                 self.gates[leg].on(Event.COMMITTED_FAULTY, now_ms)
-                leg.bad = set(range(BLOCKS))  # no read of it will ever return data
+                leg.bad = set(range(BLOCKS))  # the closed error gate lets no read through
             elif self.gates[leg].on(Event.COMMITTED_IN_USE, now_ms):
                 leg.bad = set()
                 self._tend(leg)
 
     def release(self, leg):
-        """md gets errors for what the gate holds."""
+        """Fail the member, and let its error gate return errors for all I/O that it holds."""
         self.set_faulty(leg)
         for event in (Event.COMMITTED_FAULTY, Event.DROPPED_EVERYWHERE):
             self.gates[leg].on(event, self.host.clock_ms())
         self._retry()
 
     def release_early(self, leg):
-        """At worst the driver must also acknowledge the writes that only this member has missed."""
+        """Release the error gate, and complete the writes that failed on this member alone."""
         self.release(leg)
         for write in [write for write in self.held if write.failed == [leg]]:
             self.held.remove(write)
@@ -220,12 +218,12 @@ class GatedShell(ArrayShell):
 
     def __init__(self, host):
         super().__init__(host)
-        self._stuck = {}  # by array: the Apply that waits for I/O at a gate
+        self._stuck = {}  # by array: the `Apply` that waits for I/O held by an error gate
         for array in host.md.arrays.values():
             array.adopt_gates()
 
     def add(self, effect):
-        """Gates close, and are released, ahead of the array's queue."""
+        """Close or release error gates at once, without waiting for the array's effect queue."""
         if isinstance(effect, Apply) and isinstance(effect.entry.state, ArrayState):
             if array := self.md(effect.entry.key):
                 array.committed(effect.entry.state)
@@ -236,7 +234,7 @@ class GatedShell(ArrayShell):
         super().add(effect)
 
     def _apply(self, effect):
-        """With `Quirks.stalls`, md waits for the I/O that a dropped member's gate holds."""
+        """With `Quirks.stalls`, wait while the error gate of a failed member still holds I/O."""
         array = self.md(effect.entry.key)
         if array is not None and self.world.quirks.stalls and self._awaited(array, effect):
             self._stuck[array.uuid] = effect
@@ -249,7 +247,7 @@ class GatedShell(ArrayShell):
         return [x for x in array.dropped_by(effect.entry.state) if x in holding and not x.faulty]
 
     def _hasten(self, effect):
-        """The Apply that waits may be an earlier one than that of the failure."""
+        """Release error gates early, and retry the stuck `Apply`, which may predate the failure."""
         array = self.md(effect.array)
         holding = {leg for _, _, leg in array.parked} if array else ()
         for leg in [x for x in array.legs if x in holding] if holding else ():

@@ -1,4 +1,4 @@
-"""Checks that the health which a node reports agrees with what its md does with writes."""
+"""The check of invariant 12: a node's reported health agrees with how its md treats writes."""
 
 from mdcluster.control.arrays import Health
 from mdcluster.core.rules.geometry import array_size_sectors
@@ -7,11 +7,11 @@ from mdcluster.requests.health import Assessment
 from tests.sim.layout import layout_of
 
 GRACE_US = 1_500_000
-"""How long writes may wait unreported: shorter waits are part of normal operation."""
+"""How long writes may be blocked before the node must report it. Shorter waits are normal."""
 
 
 def condition(host, uuid):
-    """From the node's own knowledge alone: what peers add can only make it worse."""
+    """Return the array's health as this node alone sees it. Peers' data can only make it worse."""
     view = host.core.view()
     state = next((state for state in views.states_of(view) if state.uuid == uuid), None)
     return state and Assessment(view, views.waiting(view), {}).of_array(state)
@@ -23,7 +23,7 @@ class HealthCheck:
         self._blocked_us = {}
 
     def periodic(self):
-        """A node whose effects wait for its journal reports that instead."""
+        """Check that blocked arrays are reported. Nodes that wait for their journal are exempt."""
         world = self._world
         hosts = (h for h in world.hosts if h.up and not (h.frozen or h.spectator or h.lane))
         blocked = [
@@ -44,8 +44,8 @@ class HealthCheck:
                 world.check.fail(f"(12) writes to {uuid} wait on {host.name}: {found}")
 
     def settled(self, state):
-        """Without faults, an array is healthy unless it lacks a sector or redundancy."""
-        # A range stays listed behind the end of a shrunk array, where nobody can read it.
+        """Check that a settled array is reported as healthy, unless it lacks data or redundancy."""
+        # An unreadable range stays listed beyond the end of a shrunk array, where it is harmless.
         lost = any(lo < array_size_sectors(state) for lo, _ in state.unreadable)
         lacks = state.degraded or lost or state.suspect or _has_single_point_of_failure(state)
         expected = Health.DEGRADED if lacks else Health.HEALTHY
@@ -55,6 +55,6 @@ class HealthCheck:
 
 
 def _has_single_point_of_failure(state):
-    """Some block has all its copies on one member, or at one site."""
+    """Whether some block has all its in-sync copies on one member or at one site."""
     places = {m.role: m.site or m.device for m in state.in_sync}
     return any(len({places[role] for role in roles}) < 2 for roles in layout_of(state).groups)

@@ -1,7 +1,7 @@
-"""Worlds on the shipped timings with one fault that a cluster must ride out.
+"""Simulated runs in which the default timings must tolerate one transient fault (a hiccup).
 
-Two more invariants hold here. No needless fence: no running host is switched off or reset.
-Elections end: the fault costs at most `TERMS_MAX` terms, and none if the writer keeps its quorum.
+These runs check two more invariants. No running host is powered off or reset. The fault causes at
+most `TERMS_MAX` new terms, and none if the writer keeps its quorum.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from tests.sim.swarm import Mix, Run
 from tests.sim.world import Quirks, World
 
 SHARE = 13
-"""One seed in so many."""
+"""Seeds divisible by this number get a hiccup, unless `run.mix_of` picks another kind first."""
 TERMS_MAX = 3
 
 Hiccup = Callable[[World, Host], int]
-"""Starts a fault, given the writer. Returns how many terms it may cost."""
+"""A function that starts a fault, given the writer, and returns how many new terms are allowed."""
 
 
 def _victims(world: World, writer: Host) -> list[Host]:
@@ -60,7 +60,7 @@ def slow_election(world: World, writer: Host) -> int:
 
 
 def stalled_follower(world: World, writer: Host) -> int:
-    """One fsync outlasts every deadline, but only the periodic commit waits for it."""
+    """A follower's fsync exceeds every deadline, but delays only a periodic refresh."""
     host = world.rng.choice([host for host in world.hosts if host is not writer])
     host.fsync_late_us = 19 * SECOND_US
     world.after_us(SECOND_US, setattr, host, "fsync_late_us", 0)
@@ -69,7 +69,7 @@ def stalled_follower(world: World, writer: Host) -> int:
 
 
 def busy_takeover(world: World, writer: Host) -> int:
-    """The next writer's work on all entries takes longer than a lease."""
+    """The writer dies, and its successor needs longer than a lease to commit all entries again."""
     for host in world.hosts:
         host.entry_cost_us = 300_000 // (len(world.hosts) - 2)
     writer.crash(power=True)

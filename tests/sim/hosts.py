@@ -1,13 +1,13 @@
-"""One simulated host: clock, state directory, md, process, and the shell around the core.
+"""A simulated host: its clock, state directory, md, daemon, and the runtime around the core.
 
-Its md is one of two kinds. The embedded one lives in the process and ends with it, as does the
-life. The kernel's (`outlives`) goes on without the daemon: it serves applications, holds what it
-was told to hold, and copies on up to its last limit; a daemon that starts again inherits it.
+With the embedded driver, md and the incarnation end with the daemon. With the kernel driver
+(`outlives`), md keeps serving applications, keeps its suspended ranges, and syncs up to its last
+limit. The next daemon inherits these arrays.
 
-The shell keeps the lane contract of :mod:`mdcluster.core.effects`: effects in order, what
-stands behind a Persist waits until that is durable; urgent sends, timers and the gate at
-once; effects of one array one after the other; a send to oneself comes back when the lane
-has come to it. A crash may come at any moment, in particular between persist and send.
+Effects run in the order that `mdcluster.core.effects` specifies. They pass through one queue, and
+wait there until all earlier journal writes are durable. Urgent sends, timers and changes of the
+write gate bypass the queue. A message to the node itself arrives when it reaches the queue's head.
+A crash can come at any moment, including between a journal write and the send that follows it.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ if TYPE_CHECKING:
 
 
 class Core(Protocol):
-    """What the world drives; :class:`mdcluster.core.node.Node` is one."""
+    """The part of `mdcluster.core.node.Node` that the simulator calls."""
 
     def start(self) -> list[Effect]: ...
 
@@ -80,7 +80,7 @@ class Core(Protocol):
 
 @dataclass(slots=True)
 class Store:
-    """The state directory: what survives a crash."""
+    """The contents of a host's state directory, which survive a crash."""
 
     promise: Promise = field(default_factory=lambda: Promise(0, None))
     entries: dict[str, Entry] = field(default_factory=dict)
@@ -111,13 +111,14 @@ NO_LIFE = Life(NodeId(""), "")
 
 
 RESTART_MS = 4000
-"""The window of an announced restart; every second stop is one."""
+"""The time that a daemon announces for its restart. Half of all clean stops announce a restart."""
 
 
 class Host:
-    """A machine with one daemon. `up` is about the process, `md_up` about the life.
+    """A machine with one daemon.
 
-    `frozen`: all of it stands still.
+    `up` means that the daemon runs, and `md_up` that the incarnation and its arrays are alive.
+    `frozen` means that the whole host is paused.
     """
 
     def __init__(self, world: World, index: int, name: str, *, spectator: bool = False) -> None:
@@ -136,7 +137,7 @@ class Host:
         self.reads_leave_records = True
         self.persist_us = 1000
         self.fsync_late_us = 0
-        self.entry_cost_us = 0  # processor time for each message about an entry
+        self.entry_cost_us = 0  # the CPU time needed for each message in `ABOUT_ENTRIES`
         self.rate_ppm = 0
         self.clock_offset_us = 0
         self.outlives = False
@@ -160,7 +161,7 @@ class Host:
         self.lane_busy = False
         self.persisting: list[PersistPromise | PersistEntry] = []
         self.backlog: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
-        self.batched = 0  # Persists in the lane that share the last slow fsync
+        self.batched = 0  # how many queued journal writes the last slow fsync still covers
         self.busy_until_us = 0
         self.inbox: set[Received] = set()
         self.timer_ms = -1
@@ -170,7 +171,7 @@ class Host:
         self.applies_nothing = False
         self.stop_asked_ms = -1
         self.stops = False
-        self.gave_up = False  # it has left an array: till a restart, perhaps
+        self.gave_up = False  # the daemon has left an array, and may need a restart to rejoin
 
     @property
     def workload(self) -> Workload:
@@ -178,32 +179,30 @@ class Host:
 
     @property
     def process(self) -> tuple[Life, int]:
-        """Told from all others, also those of the same life."""
+        """A unique ID of the daemon's process, even among those of one incarnation."""
         return self.life, self.starts
 
     def knows(self, name: str) -> bool:
         return any(line.name == name for line in self.lines)
 
-    # --- clock ---------------------------------------------------------------------------
-
     def clock_ms(self) -> int:
-        """CLOCK_BOOTTIME of this host."""
+        """Return this host's CLOCK_BOOTTIME, which has its own offset and drift."""
         us = self.clock_offset_us + self.world.now_us * (1_000_000 + self.rate_ppm) // 1_000_000
         return us // 1000
 
     def _true_us(self, at_ms: int) -> int:
-        """The first true time at which the clock shows `at_ms`."""
+        """Return the first true time at which this host's clock shows `at_ms`."""
         return -(-(at_ms * 1000 - self.clock_offset_us) * 1_000_000 // (1_000_000 + self.rate_ppm))
 
-    # --- life and death ------------------------------------------------------------------
+    # --- starting, stopping and crashing --------------------------------------------------
 
     def boot(self) -> None:
-        """Start the daemon with the old state directory: a new life, or in one that goes on."""
+        """Start the daemon. This begins a new incarnation unless md has outlived the last one."""
         if not self.md_up:
             self.boots += 1
             self.life = Life(self.node, f"{self.name}-boot-{self.boots}")
             self.md = Md(self)
-        elif not self.md.hold_still():  # the new process waits for it before all else
+        elif not self.md.hold_still():  # a new daemon first waits until inherited syncs stop
             self.world.after_us(500, self.start_again)
             return
         self.starts += 1
@@ -222,12 +221,12 @@ class Host:
             self.deliver(event)
 
     def crash(self, *, power: bool = False) -> None:
-        """SIGKILL, or (power) the whole host: peers are not told."""
+        """Kill the daemon. `power` cuts the host's power, which peers notice only by a timeout."""
         if power and self.md_up and not self.up:
             self.powered_off = True
             self._md_ends()
         if self.frozen and self.outlives and not power:
-            self.thaw()  # who could kill it before?
+            self.thaw()  # a frozen host cannot deliver the signal
         if not self.up:
             return
         self.world.say(self, "loses power" if power else "is killed")
@@ -237,7 +236,7 @@ class Host:
             self.watchdog.stop()
         else:
             self.watchdog.process_ended()
-        if self.persisting and self.world.rng.random() < 0.5:  # some of it was durable already
+        if self.persisting and self.world.rng.random() < 0.5:  # some journal writes survive
             for effect in self.persisting[: self.world.rng.randrange(len(self.persisting) + 1)]:
                 self.store.put(effect)
                 self.world.check.persisted(self, effect)
@@ -249,7 +248,7 @@ class Host:
         self.world.network.reconsider(self)
 
     def _md_ends(self) -> None:
-        """And with it the life."""
+        """Crash the host's md, which ends the incarnation."""
         self.md.crash()
         self.md_up, self.frozen = False, False
         self.world.dead_at_us[self.life] = self.world.now_us
@@ -257,7 +256,7 @@ class Host:
         self.world.check.host_died(self)
 
     def reset(self) -> None:
-        """By its watchdog; it comes back."""
+        """Reset the host as its watchdog would, and reboot it a little later."""
         if self.up or self.md_up:
             self.world.say(self, "is reset by its watchdog")
             self.check_may_be_fenced()
@@ -273,7 +272,7 @@ class Host:
             self.boot()
 
     def shut_down(self) -> None:
-        """As by a service manager: the daemon is asked to stop, and started again later."""
+        """Request a clean stop, as a service manager would. The daemon restarts after it exits."""
         if self.up and self.stop_asked_ms < 0:
             self.world.say(self, "is asked to stop")
             self.world.load["shutdowns"] += 1
@@ -286,7 +285,7 @@ class Host:
             self.world.check.fail(f"(9) {self.name} does not stop, {SHUTDOWN_MS} ms after asked to")
 
     def _stopped(self, effect: Stopped) -> None:
-        """The core has said that the process may end."""
+        """Exit the daemon once the core has finished its shutdown, and schedule a restart."""
         self.world.check.stopped(self, effect.running)
         if not effect.running:
             self.watchdog.stop()
@@ -305,29 +304,29 @@ class Host:
             return
         self.world.say(self, "thaws")
         self.frozen = False
-        # The daemon may exit on the way; md still gets its completions.
+        # The daemon may exit during this loop, but md must still get its I/O completions.
         while self.backlog and (self.up or self.md_up) and not self.frozen:
             call, args = self.backlog.popleft()
             call(*args)
 
     def lose_state(self) -> None:
-        """The state directory is gone: the next life is another node at the same line."""
+        """Erase the state directory. The host then starts with a new node ID but the same name."""
         self.identity += 1
         self.node = NodeId(f"{self.name}-{self.identity}")
         self.store = Store()
         self.world.say(self, "lost its state directory: next life is", self.node)
 
-    # --- running -------------------------------------------------------------------------
+    # --- delivering events and running effects --------------------------------------------
 
     def run(self, call: Callable[..., None], *args: object) -> None:
-        """Now, or after the thaw."""
+        """Run `call` now or, if the host is frozen, when it thaws."""
         if self.frozen:
             self.backlog.append((call, args))
         else:
             call(*args)
 
     def later(self, delay_us: int, call: Callable[..., None], *args: object) -> None:
-        """After a while, if this process is still up; a frozen one does it when it thaws."""
+        """Run `call` after a delay, unless this daemon has exited. A freeze postpones the call."""
         self.world.after_us(delay_us, self._later, self.starts, call, args)
 
     def _later(self, start: int, call: Callable[..., None], args: tuple[object, ...]) -> None:
@@ -337,7 +336,7 @@ class Host:
             call(*args)
 
     def md_later(self, delay_us: int, call: Callable[..., None], *args: object) -> None:
-        """The same for md, which may go on without the process."""
+        """Run `call` after a delay, unless the incarnation has ended. The daemon may be down."""
         self.world.after_us(delay_us, self._md_later, self.life, call, args)
 
     def _md_later(self, life: Life, call: Callable[..., None], args: tuple[object, ...]) -> None:
@@ -349,7 +348,7 @@ class Host:
             return
         if not self.entry_cost_us or type(event) is not Received or type(event.message) in URGENT:
             self.run(self.event, event)
-        elif event not in self.inbox:  # as mdcluster.runtime.inbox does
+        elif event not in self.inbox:  # `mdcluster.runtime.inbox` drops queued duplicates too
             now_us = self.world.now_us
             cost_us = self.entry_cost_us * isinstance(event.message, ABOUT_ENTRIES)
             self.busy_until_us = max(self.busy_until_us, now_us) + cost_us
@@ -361,7 +360,7 @@ class Host:
         self.event(event)
 
     def event(self, event: Event) -> None:
-        """One step of the core."""
+        """Pass an event to the core and run the resulting effects."""
         if self.core is None:
             return
         if isinstance(event, ShutdownAsked):
@@ -415,7 +414,7 @@ class Host:
     def gate_open(self) -> bool:
         return self.clock_ms() < self.gate[1]
 
-    # --- timer ---------------------------------------------------------------------------
+    # --- the core's timer -----------------------------------------------------------------
 
     def _set_timer(self, at_ms: int) -> None:
         self.timer_ms = at_ms
@@ -438,7 +437,7 @@ class Host:
         self.timer_ms = -1
         self.event(Tick())
 
-    # --- the lane ------------------------------------------------------------------------
+    # --- the effect queue -----------------------------------------------------------------
 
     def pump(self) -> None:
         lane = self.lane
@@ -455,7 +454,7 @@ class Host:
                 self._carry_one(effect)
 
     def _fsync_late_us(self) -> int:
-        """One slow fsync covers all Persists that wait when it begins, as in the real lane."""
+        """Return an fsync's extra delay. One fsync covers all journal writes queued before it."""
         self.batched -= len(self.persisting)
         if self.batched >= 0 or not self.fsync_late_us:
             return 0
@@ -509,7 +508,7 @@ class Host:
             self.world.network.send(self, effect.to, effect.message)
 
     def _fence(self, effect: Fence) -> None:
-        """By a fence agent, where there is one; then by time, or their locks tell."""
+        """Model the fence providers: reservations, a fence agent, a watchdog or a process lock."""
         life, heard_ms = effect.life, effect.heard_ms
         if self.world.reservations is not None:
             self.event(self.world.reservations.fence(self, effect))

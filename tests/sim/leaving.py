@@ -1,11 +1,11 @@
-"""Daemons that stop without a quorum: their leave records, and a shutdown of all."""
+"""Shutdowns of all daemons, and the leave records of daemons that stop without a quorum."""
 
 from mdcluster.core.events import LeaveRecordsRead
 from mdcluster.core.model import ArrayState
 
 
 def shut_down_all(world):
-    """At once or in turn. Each daemon is started again a little later."""
+    """Stop all daemons, at once or in turn. Each daemon restarts a little later."""
     gap_us = world.rng.choice((1, 20_000, 200_000))
     for number, host in enumerate(world.rng.sample(world.hosts, len(world.hosts))):
         world.after_us(1 + number * gap_us, lambda host=host: host.frozen or host.shut_down())
@@ -26,7 +26,7 @@ def write_records(host, records):
 
 
 def read_records(host, life):
-    """Also outdated ones, which the core has to ignore."""
+    """Deliver the incarnation's leave records, even outdated ones, which the core must ignore."""
     world, found = host.world, {}
     for entry in host.store.entries.values():
         for disk in _disks(host, entry.key) if isinstance(entry.state, ArrayState) else ():
@@ -39,7 +39,7 @@ def read_records(host, life):
 
 
 def check_assembly(host, state):
-    """Others may believe a leave record at any time."""
+    """Check that the host starts no array that its leave record covers, as peers may trust it."""
     for disk in _disks(host, state.uuid):
         if (record := disk.left.get(host.node)) and record.is_about(state):
             host.world.check.fail(f"(7) {host.name} runs {state.name} despite its leave record")

@@ -1,4 +1,4 @@
-"""What a seed must see on average. A run with less is void: it would prove too little."""
+"""Minimum average event counts per seed. A batch of seeds below any minimum proves too little."""
 
 FAULTS_AND_WORK = {
     "elections": 2.0,
@@ -88,7 +88,7 @@ COMMANDS = {
     "BindVoter": 0.07,
     "EraseDevice": 0.05,
     "RestoreSuperblocks": 0.01,
-    # Beside another feature.
+    # These count commands on an array that also uses the feature named after the comma.
     "CreateArray, raid10": 0.2,
     "FailMember, raid10": 0.07,
     "ReAddMember, raid10": 0.003,
@@ -101,5 +101,5 @@ COMMANDS = {
     "ReplaceMember, split": 0.005,
     "StopArray, split": 0.005,
 }
-"""Commands that were committed, not merely given."""
+"""Minimum counts of administrators' commands. Only committed commands are counted."""
 LOAD_MIN = FAULTS_AND_WORK | {f"did {name}": least for name, least in COMMANDS.items()}

@@ -1,17 +1,15 @@
-"""md of one host as the kernels behave (KERNEL.md), over the shared disks of the world.
+"""A model of one host's md on the simulated disks, based on `docs/reference/KERNEL.md`.
 
-Writes go to every member with a copy; one that fails is held until `unblock` of that member
-*and* `activate`; `activate` releases every held write of the array, whatever it waits for.
-A failed and held write counts as drained for a hold, except since Linux 6.7. Bits of the own slot
-are on disk before the data. A sync with a bitmap copies what is dirty in the own slot, in whole
-chunks; it checks the gate before each write, and a frozen host may issue a checked write late. A
-member that comes or goes interrupts it. Of a kernel (`Quirks.kernel_md`), which takes no position
-then, every sync starts at 0; and while a member is not in sync it recovers that member, whatever
-is asked, and writes to no other: the bits of dead nodes the driver then copies itself, to all.
-
-md refuses to fail the last good member. The embedded driver drops any other one at its first error,
-for good. A write that a last copy refuses and a mirror takes is torn: the embedded driver answers
-EIO and its next stop is unclean; the kernel driver holds the write until it has completed it.
+* A write sets its bitmap bit first, then goes to every member with a copy. If it fails on a member,
+  it is *held* (not completed) until `activate`, which completes all held writes of the array.
+* Suspending a range waits for writes in flight. Since Linux 6.7 it also waits for held writes.
+* A sync with a bitmap copies the dirty chunks of the host's own slot. Adding or failing a member
+  interrupts the sync. A frozen host may issue a sync write long after checking its write gate.
+* With `Quirks.kernel_md`, a resync with a bitmap always starts at 0. While a member is out of sync,
+  md recovers that member and writes to no other, so the driver copies dead nodes' chunks itself.
+* md refuses to fail the last good member. The embedded driver drops any other at its first error.
+* A write is *torn* if a last copy refuses it while a mirror accepts it. The embedded driver returns
+  EIO, and its next stop is unclean. The kernel driver holds the write until it has completed it.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ BY_POSITION = LOOKING | {SyncKind.RECOVER}
 
 @dataclass(slots=True, eq=False)
 class Leg:
-    """One member as this host's md has it."""
+    """One member's state in this host's md."""
 
     disk: Disk
     device: DeviceId
@@ -53,14 +51,14 @@ class Leg:
     in_sync: bool
     by_bitmap: bool = False
     faulty: bool = False
-    blocked: bool = False  # blocked, or unacknowledged errors: writes wait
-    dropped: bool = False  # by the embedded driver, after an error: blocked until it is faulty
-    bad: set[int] = field(default_factory=set)  # blocks that are read elsewhere
+    blocked: bool = False  # md's `blocked` flag, or an unacknowledged error; writes must wait
+    dropped: bool = False  # the embedded driver stopped using the member after an error
+    bad: set[int] = field(default_factory=set)  # blocks that md does not read from this member
 
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One write of an application."""
+    """An application's write, and its progress on each member."""
 
     block: int
     value: int
@@ -69,74 +67,74 @@ class Write:
     failed: list[Leg] = field(default_factory=list)
     without_bit: list[Leg] = field(default_factory=list)
     doomed: bool = False
-    degraded: bool = False  # begun while a role had no member in sync
+    degraded: bool = False  # the array was degraded when the write began
 
 
 @dataclass(slots=True, eq=False)
 class Sync:
-    """One running pass: frozen at `position` until it is allowed more."""
+    """A running sync. md pauses at `position` until the next `LimitSync`."""
 
     serial: int
     kind: SyncKind
     position: int
     busy_block: int = -1
-    left_out: int = 0  # bits of chunks of which a block was left out
-    copying: bool = False  # a step is under way, of md if it copies without asking
-    mismatched: int = 0  # blocks found different in this step, on each member for itself
+    left_out: int = 0  # the bits of chunks in which the sync has skipped a block
+    copying: bool = False  # a step is in progress; the kernel's md finishes it without the daemon
+    mismatched: int = 0  # the differing blocks found in this step, counted once per member
     stopping: bool = False
-    voided: bool = False  # by a StopSync, whose answer stands for those of unfinished steps
-    frozen: bool = False  # before a member is failed
-    has_thread: bool = True  # only md's sync thread can wait for a failed write
-    interrupted: bool = False  # a member came or went: md goes no further
-    unreadable: tuple = ()  # found in this step
-    lead: object = None  # the next step, which md has begun by itself
+    voided: bool = False  # a `StopSync` has arrived, so unfinished steps need no reply
+    frozen: bool = False  # the driver has frozen the sync in order to fail a member
+    has_thread: bool = True  # md's sync thread exists, and can get stuck behind a failed write
+    interrupted: bool = False  # a member was added or failed, so md copies no further
+    unreadable: tuple = ()  # the unreadable sector ranges found in this step
+    lead: object = None  # the next step (a `Lead`), if md has begun it ahead of its `LimitSync`
 
 
 class MdArray:
-    """One running array of one host."""
+    """One running array on one host."""
 
     def __init__(self, host: Host, state: ArrayState, slot: int) -> None:
         self.host = host
         self.uuid = state.uuid
-        self.state = state  # the last one that it was to follow
+        self.state = state  # the committed state that was applied last
         self.layout = layout_of(state)
         self.slot = slot
         self.legs: list[Leg] = []
-        self.size = self.shown = 0  # blocks of the array: used, and of these, for applications
-        self.resync_from = 0  # reads at or above go to the first member
+        self.size = self.shown = 0  # in blocks: the size that md uses, and that applications see
+        self.resync_from = 0  # reads at or above this block go to the first member
         self.pinned = False
         self.hold = (0, 0)
-        self.moving = False  # the hold, right now
-        self.may_go: set[DeviceId] = set()  # whose refused writes need not keep it
-        self.write_pending = True  # a started array is clean: its first write waits
+        self.moving = False  # the suspended range is being moved
+        self.may_go: set[DeviceId] = set()  # members whose failed writes may complete early
+        self.write_pending = True  # md's `write-pending` state: writes wait for `activate`
         self.started = False
         self.activations = 0
         self.closing = False
-        self.mounted = False  # open for good, even while no write is under way
+        self.mounted = False  # the array stays open even while no write is in flight
         self.bitmap = True
         self.chunk_blocks = 0
-        self.readonly = False  # by its state; `shut`: or as a prepare round asked for
+        self.readonly = False  # by commit; `shut_by` has the prepare rounds that also forbid writes
         self.shut_by: set[int] = set()
-        self.caught_up = True  # the present daemon has applied a commit to it
-        self.broken = False  # it cannot follow a commit: it holds its writes
+        self.caught_up = True  # the current daemon has applied a commit to this array
+        self.broken = False  # the last commit could not be applied, so writes wait
         self.in_flight: list[Write] = []
         self.held: list[Write] = []
         self.waiting: list[Write] = []
         self.drained: list[Callable[[], None]] = []
         self.idle: list[Callable[[], None]] = []
         self.sync: Sync | None = None
-        self.sync_bits = 0  # to be copied by a pass of this host
-        self.degraded_bits = 0  # md: NEEDED, written while not complete, or failed
-        self.young_bits = 0  # written since the last sweep
-        self.torn: set[int] = set()  # blocks that differ on members in use after an EIO
+        self.sync_bits = 0  # the blocks that a sync on this host must copy
+        self.degraded_bits = 0  # md's NEEDED bits: writes that failed or ran while degraded
+        self.young_bits = 0  # the blocks written since the last `clean_bits`
+        self.torn: set[int] = set()  # blocks whose copies differ after a write ended with EIO
 
-    # --- status --------------------------------------------------------------------------
+    # --- array status ---------------------------------------------------------------------
 
     def leg(self, device: DeviceId) -> Leg | None:
         return next((leg for leg in self.legs if leg.device == device), None)
 
     def holders(self, block: int) -> list[Leg]:
-        """The members in use that have a copy of this block, the first copy first."""
+        """Return the non-faulty members that store this block, in md's order of preference."""
         roles = self.layout.roles[block]
         return [leg for role in roles for leg in self.legs if leg.role == role and not leg.faulty]
 
@@ -144,7 +142,7 @@ class MdArray:
         return [leg for leg in self.holders(block) if leg.in_sync]
 
     def last_copies(self, without: Collection[DeviceId] = ()) -> tuple[DeviceId, ...]:
-        """The members that alone have some data in sync."""
+        """Return the members with the only in-sync copy of some data, ignoring `without`."""
         good = [x for x in self.legs if x.in_sync and not x.faulty and x.device not in without]
         groups = ([x.device for x in good if x.role in roles] for roles in self.layout.groups)
         return tuple(dict.fromkeys(group[0] for group in groups if len(group) == 1))
@@ -162,25 +160,25 @@ class MdArray:
 
     @property
     def clean(self) -> bool:
-        """No write is held by a failure (what a hold needs)."""
+        """Whether no member failure is blocking writes, as `Held.clean` reports it."""
         pending = self.write_pending and self.started
         return not pending and not self.failure_held
 
     @property
     def sample_clean(self) -> bool:
-        """What `activate` needs: states clean, no writes in flight on remaining members."""
+        """Whether `activate` is safe: no member is blocked, and no good member has I/O pending."""
         return not any(leg.blocked for leg in self.legs) and not any(
             not leg.faulty for write in self.in_flight for leg in write.pending
         )
 
     @property
     def complete(self) -> bool:
-        """Every role has a member that is written, in sync and not faulty."""
+        """Whether every role has a member that is in sync and not faulty."""
         return len({x.role for x in self.legs if x.in_sync and not x.faulty}) >= self.layout.disks
 
     @property
     def attended(self) -> bool:
-        """Whether bits may go: nobody misses what is written. A kernel counts who recovers."""
+        """Whether md may clear bits: no role is vacant. The kernel counts recovering members."""
         if not self.host.world.quirks.kernel_md:
             return self.complete
         return len({leg.role for leg in self.legs if not leg.faulty}) >= self.layout.disks
@@ -218,7 +216,7 @@ class MdArray:
             self.waiting.append(write)
             return
         if write.block >= self.shown and not self.host.world.quirks.kernel_md:
-            self.host.workload.write_ended(self, write, acked=False)  # it has shrunk meanwhile
+            self.host.workload.write_ended(self, write, acked=False)  # the array has shrunk
             return
         targets = self.holders(write.block)
         if not targets:
@@ -237,12 +235,12 @@ class MdArray:
             self.member_error(leg, "write error of the bitmap")
 
     def land(self, life: object, write: Write, leg: Leg) -> None:
-        """A leg's write reaches the disk; its return is told to the host when it runs."""
+        """Let the write reach one member's disk. A frozen host sees the result when it thaws."""
         host = self.host
         if host.life != life or not host.md_up or write not in self.in_flight:
-            return  # decided at the crash
+            return  # `crash` has already decided whether this write landed
         ok = leg.disk.writes_for(host.index) and leg.disk.device == leg.device
-        ok = ok and leg not in write.without_bit  # no data before its bit
+        ok = ok and leg not in write.without_bit  # md writes no data if the bitmap write failed
         if ok:
             self.put(leg, write)
         host.run(self.returned, write, leg, ok)
@@ -253,7 +251,7 @@ class MdArray:
 
     def returned(self, write: Write, leg: Leg, ok: bool) -> None:
         write.pending.remove(leg)
-        good = ok and not leg.faulty  # as raid1: what a faulty member has does not count
+        good = ok and not leg.faulty  # raid1 ignores a successful write to a faulty member
         (write.landed if good else write.failed).append(leg)
         if not ok:
             self.member_error(leg, "write error")
@@ -281,14 +279,14 @@ class MdArray:
 
     @property
     def _drains(self) -> bool:
-        """Something is under way that a hold waits for: since Linux 6.7 also what is held."""
+        """Whether suspending a range must wait for writes. Some kernels also await failed ones."""
         quirks = self.host.world.quirks
         waits_for_failures = quirks.jams or (quirks.kernel_md and not quirks.serial_holds)
         return bool(self.in_flight) or (waits_for_failures and bool(self.held))
 
     @property
     def misses_a_member(self) -> bool:
-        """Whether a write is in flight that does not go to a member attached since."""
+        """Whether a write in flight bypasses a member that was attached after the write began."""
         return any(
             leg not in (*write.pending, *write.landed, *write.failed)
             for write in self.in_flight
@@ -296,7 +294,7 @@ class MdArray:
         )
 
     def when_idle(self, call: Callable[[], None]) -> None:
-        """Once nothing is in flight. Unlike a hold, a stop does not wait for held writes."""
+        """Run `call` once no write is in flight. Writes held after a failure do not count."""
         self.idle.append(call)
 
     def _drain(self) -> None:
@@ -310,13 +308,13 @@ class MdArray:
                 call()
 
     def _lacking(self, write: Write) -> list[Leg]:
-        """Last copies that refused a write which a mirror in use has."""
+        """Return the last-copy members that refused this write although a mirror accepted it."""
         if not any(leg in write.landed for leg in self.sources(write.block)):
             return []
         return [leg for leg in write.failed if self.is_last_good(leg)]
 
     def _complete(self, write: Write) -> bool:
-        """As the kernel driver: copy it to the last copies that lack it. False if one refuses."""
+        """Retry the write on last copies, as the kernel driver does. Return False if that fails."""
         for leg in self._lacking(write):
             if not leg.disk.writes_for(self.host.index) or leg.disk.device != leg.device:
                 return False
@@ -347,7 +345,7 @@ class MdArray:
             self.submit(write)
 
     def read(self, block: int) -> tuple[int, Leg] | None:
-        """What an application reads now: (value, member); None if no member answers."""
+        """Return (value, member) for an application's read, or None if no member can supply it."""
         legs = self.sources(block)
         if not self.pinned and not self.torn and block < self.resync_from and len(legs) > 1:
             first = int(self.host.world.rng.random() * len(legs))
@@ -363,7 +361,7 @@ class MdArray:
         return None
 
     def _read_failed(self, leg: Leg) -> None:
-        """A kernel sets it faulty by itself; of the last one it tells nothing (KERNEL.md)."""
+        """Handle a read error. The kernel fails the member itself, but ignores a last copy."""
         kernel = self.host.world.quirks.kernel_md
         if kernel and leg.device in self.last_copies():
             return
@@ -378,7 +376,7 @@ class MdArray:
         return block not in leg.bad
 
     def crash(self) -> None:
-        """The host is gone: each write in flight has reached each member, or has not."""
+        """Lose the writes in flight. Each one reaches each member with a probability of 50 %."""
         self.note_torn()
         for write in self.in_flight:
             for leg in write.pending:
@@ -388,10 +386,10 @@ class MdArray:
         self.in_flight = []
 
     def readable(self) -> tuple[DeviceId, ...]:
-        """The members reads may come from, in order."""
+        """Return the members that can serve reads, ordered by role."""
         return tuple(leg.device for leg in self.legs if leg.in_sync and not leg.faulty)
 
-    # --- members -------------------------------------------------------------------------
+    # --- member changes -------------------------------------------------------------------
 
     def set_faulty(self, leg: Leg) -> None:
         if not leg.faulty:
@@ -407,20 +405,20 @@ class MdArray:
         if leg is None or (leg.dropped and not leg.faulty):
             return
         leg.blocked = False
-        if not leg.faulty:  # it stays in use: what it has refused ends in an I/O error
+        if not leg.faulty:  # the member stays in use, so the writes that it refused end with EIO
             for write in self.held + self.in_flight:
                 write.doomed = write.doomed or leg in write.failed
                 if leg in write.failed:
                     self._report_diverged(write)
 
     def _report_diverged(self, write: Write) -> None:
-        """As both drivers: the recovery may have passed the block."""
+        """Fail recovering members that took this write: the recovery may be past its block."""
         for leg in (*write.landed, *write.pending):
             if not leg.in_sync:
                 self.member_error(leg, "accepted a write that failed on the last good member")
 
     def activate(self) -> None:
-        """One bit: whatever is held is acknowledged."""
+        """Resume writes. As in md, this ends all held writes, whichever member they failed on."""
         self.write_pending, self.started = False, True
         self.activations += 1
         held, self.held = self.held, []
@@ -430,7 +428,7 @@ class MdArray:
         self.resubmit()
 
     def attach(self, member: Member, disk: Disk) -> Leg:
-        """A member that joins a running array gets this host's bits."""
+        """Add a member. A recovering member of a running array gets this host's bitmap bits."""
         leg = Leg(
             disk,
             member.device,
@@ -449,7 +447,7 @@ class MdArray:
         self.legs.remove(leg)
 
     def follow(self, state: ArrayState, find: Callable[[DeviceId], Disk | None]) -> str:
-        """Bring the members to a committed state; returns what stands against it."""
+        """Apply a committed state to the array. Return an error text, or "" on success."""
         if self._loses_last_copy(state):
             self.host.world.load["last good members not failed"] += 1
             self.broken = True
@@ -472,7 +470,7 @@ class MdArray:
             elif member.state in (MemberState.FAULTY, MemberState.SPARE):
                 self.set_faulty(leg)
             elif leg.faulty and not leg.blocked:
-                self.detach(leg)  # added again: attached anew below
+                self.detach(leg)  # the member was re-added, and the next loop attaches it again
         for member in state.members:
             if member.state in (MemberState.IN_SYNC, MemberState.RECOVERING):
                 problem = self._follow_member(member, find) or problem
@@ -489,7 +487,7 @@ class MdArray:
         return problem
 
     def _loses_last_copy(self, state: ArrayState) -> bool:
-        """Whether the state has some data only on members that are out of use here."""
+        """Whether `state` has some data only on members that this host has stopped using."""
         lost = [x.device for x in self.legs if x.blocked and (x.dropped or x.faulty)]
         return not survives_without(state, *lost)
 
@@ -507,7 +505,7 @@ class MdArray:
         leg.disk.role = member.role
         return ""
 
-    # --- bitmap --------------------------------------------------------------------------
+    # --- the write-intent bitmap ----------------------------------------------------------
 
     def _follow_chunk(self, blocks: int) -> None:
         if self.chunk_blocks not in (0, blocks):
@@ -521,7 +519,7 @@ class MdArray:
         self.chunk_blocks = blocks
 
     def _follow_bitmap(self, on: bool) -> None:
-        """As the port promises: once a bitmap is added, no unfinished write lacks its bit."""
+        """Add or remove the bitmap. As in the drivers, adding it marks all unfinished writes."""
         if on == self.bitmap:
             return
         if self.sync is not None:
@@ -535,7 +533,7 @@ class MdArray:
         self._note_without_bit(self.torn)
 
     def note_torn(self) -> None:
-        """It ends with unfinished writes, of which no bit may tell."""
+        """Tell the checkers about unfinished writes if an array without a bitmap ends."""
         self._note_without_bit({write.block for write in self.in_flight + self.held})
 
     def _note_without_bit(self, blocks: set[int]) -> None:
@@ -547,7 +545,7 @@ class MdArray:
         return self._set_bits(1 << write.block)
 
     def _set_bits(self, mask: int) -> list[Leg]:
-        """Set bits of the own slot on every member; returns where that failed."""
+        """Set bits in this host's slot on all members. Return the members on which that failed."""
         failed = []
         mask = self.whole(mask)
         for leg in self.legs:
@@ -562,11 +560,11 @@ class MdArray:
         return failed
 
     def load_bits(self) -> None:
-        """At a start, whatever the own slot holds is to be copied."""
+        """Mark all chunks in this host's slot for a sync, as md does when an array starts."""
         self.sync_bits = self.degraded_bits = self.own_bits() if self.bitmap else 0
 
     def own_bits(self) -> int:
-        """The own slot as the union over the members."""
+        """Return the union of this host's bitmap slot over all non-faulty members."""
         return self.slot_bits((self.slot,))
 
     def slot_bits(self, slots: tuple[int, ...]) -> int:
@@ -578,10 +576,10 @@ class MdArray:
         return mask
 
     def set_sync_bits(self, mask: int, *, merges: bool) -> str:
-        """For a pass; returns what stands against it. A merge writes the whole own slot."""
+        """Mark blocks for a sync, and return any error text. `merges` rewrites the whole slot."""
         if not self.bitmap:
             return "the array has no bitmap"
-        # md will mark a failed write when it ends; the kernel driver does so now.
+        # md marks a failed write only when it completes, so the kernel driver marks it now.
         for write in self.in_flight + self.held:
             mask |= bool(write.failed) << write.block
         self.sync_bits |= self.whole(mask)
@@ -591,9 +589,9 @@ class MdArray:
         return ", ".join(f"write error on {leg.device}" for leg in failed)
 
     def clean_bits(self) -> None:
-        """md clears what was written everywhere and has rested for a whole sweep.
+        """Clear the bits of chunks that are in sync and were not written since the last call.
 
-        It writes the members one after the other: a crash may leave them different.
+        md updates the members one by one, so a crash may leave their bitmaps different.
         """
         if not self.attended:
             return
@@ -608,10 +606,10 @@ class MdArray:
             if not leg.faulty and not late and leg.disk.writes_for(self.host.index):
                 leg.disk.bits[self.slot] &= keep
 
-    # --- holds ---------------------------------------------------------------------------
+    # --- suspended ranges -----------------------------------------------------------------
 
     def hold_range(self, lo: int, hi: int, drained: Callable[[], None]) -> None:
-        """Hold [lo, hi); `drained` is called when nothing is under way."""
+        """Suspend writes to sectors [lo, hi), and call `drained` once earlier writes have ended."""
         self.hold, self.moving = (lo, hi), True
         self.may_go.clear()
         self.host.world.check.hold_moves(self)
@@ -623,27 +621,30 @@ class MdArray:
 
     @property
     def jammed(self) -> bool:
-        """A hold is being moved, or a sync stopped, and waits for a failure: no member can be
-        changed meanwhile."""
+        """Whether md cannot change members, as a range move or sync stop awaits a failed write."""
         quirks = self.host.world.quirks
         sync = self.sync
         stops = sync is not None and sync.has_thread and (sync.stopping or sync.frozen)
         return bool(self.held) and ((self.moving and quirks.jams) or (stops and quirks.stalls))
 
     def freeze_to_fail(self, state: ArrayState) -> None:
-        """As the kernel driver does before a member is faulty."""
+        """Freeze the sync if `state` fails a member, as the kernel driver does beforehand."""
         good = {member.device for member in state.writable}
         unreleased = (leg for leg in self.legs if leg.blocked or not leg.faulty)
         if self.sync is not None and any(leg.device not in good for leg in unreleased):
             self.sync.frozen = True
             if not self.jammed:
-                self.sync.has_thread = False  # the freeze returns only when the thread has ended
+                self.sync.has_thread = False  # freezing waits until md's sync thread has exited
 
     def free_hold(self, failed: tuple[DeviceId, ...]) -> None:
-        """`active`, which alone md takes then; it remembers where these members are not read."""
+        """Free a jammed md by completing the writes that failed only on the members in `failed`.
+
+        Writing `active` is the only action that md accepts then. md records the missed blocks as
+        bad, and does not read them from those members. See `mdcluster/md/kernel/blocked.py`.
+        """
         refused = {leg.device for leg in self.legs if leg.blocked}
         self.may_go |= set(failed) if self.jammed else set()
-        refused -= {*self.last_copies(), *self._failed_on_every_copy()}  # as kernel/blocked.py
+        refused -= {*self.last_copies(), *self._failed_on_every_copy()}
         if not self.jammed or self.in_flight or refused - self.may_go:
             return
         if not all(map(self._complete, self.held)):
@@ -657,16 +658,16 @@ class MdArray:
         self._drain()
 
     def _failed_on_every_copy(self) -> set[DeviceId]:
-        """As in the kernel driver: last copies, or about to be, whose writes no mirror took."""
+        """Return the current or imminent last copies whose failed writes no mirror accepted."""
         same_offsets = self.layout.disks % self.layout.copies == 0
         last = set(self.last_copies(without=self.may_go if same_offsets else ()))
         taken = [w for w in self.held if any(leg.in_sync for leg in w.landed)]
         return last - {leg.device for write in taken for leg in write.failed}
 
-    # --- sync ----------------------------------------------------------------------------
+    # --- choosing the blocks that a sync copies -------------------------------------------
 
     def plan(self, sync: Sync, lo: int, hi: int) -> int:
-        """Blocks to copy in [lo, hi): all, or (as md's NEEDED bits) what was set or degraded."""
+        """Return the mask of blocks to copy in [lo, hi): all of them, or only the dirty ones."""
         mask = mask_of(self.layout.blocks_in(lo, hi)) & (1 << self.size) - 1
         targets = [leg for leg in self.legs if not leg.in_sync and not leg.faulty]
         new = sync.kind is SyncKind.RECOVER and not all(leg.by_bitmap for leg in targets)
@@ -674,14 +675,14 @@ class MdArray:
         return mask if whole else mask & (self.sync_bits | self.degraded_bits)
 
     def next_dirty(self, from_sectors: int) -> int:
-        """The next sync position with something to copy, or the end."""
+        """Return the next sync position with a block to copy, or the end of the array."""
         sync, end = self.sync, self.state.used_sectors
         mask = self.plan(sync, 0, end) if sync else self.sync_bits | self.degraded_bits
         block = first_dirty_block(mask, self.layout.blocks_below(from_sectors))
         return max(self.layout.position_sectors(block), from_sectors) if block < self.size else end
 
     def copied(self, block: int) -> None:
-        """A block was made equal: with the last of its chunk, the bits may go."""
+        """Note that a block was copied. The chunk's last block lets md clear the chunk's bits."""
         chunk = self.whole(1 << block)
         if self.attended and chunk >> block == 1 and not (self.sync and self.sync.left_out & chunk):
             self.sync_bits &= ~chunk
@@ -689,7 +690,7 @@ class MdArray:
 
 
 class Md:
-    """All arrays of one host in one life."""
+    """All arrays of one incarnation of a host."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -703,7 +704,7 @@ class Md:
                 array.resubmit()
 
     def hold_still(self) -> bool:
-        """A new daemon stops all copying; whether the last write has returned."""
+        """Stop all syncs for a new daemon. Return True once no sync is copying any more."""
         for array in self.arrays.values():
             if array.sync is not None:
                 array.sync.stopping = True
@@ -712,7 +713,7 @@ class Md:
         )
 
     def inherit(self) -> tuple[ArrayId, ...]:
-        """As the port promises: all is held, nothing is copied or released, bits are kept."""
+        """Hand the arrays to a new daemon, with writes suspended, reads pinned and no sync."""
         for array in self.arrays.values():
             array.hold = (0, array.size * BLOCK_SECTORS)
             array.pinned, array.sync, array.closing = True, None, False
@@ -722,7 +723,7 @@ class Md:
         return tuple(self.arrays)
 
     def still_blocked(self) -> list[MemberFailed]:
-        """Members that hold writes are reported once more."""
+        """Return a `MemberFailed` for each blocked member, for a new daemon to report again."""
         return [
             MemberFailed(
                 array.uuid,

@@ -1,8 +1,8 @@
-"""The simulated mesh: one connection per pair of processes, with delay, loss, cuts and clogs.
+"""The simulated network: one connection per pair of daemons, with delay, loss, cuts and clogs.
 
-A connection knows the processes at its ends, as HELLO does: what one sent never arrives
-from, or at, another. A cut drops what is sent that way; when it lasts, both ends lose the
-connection and are told so. A clog keeps everything back and lets it go at once.
+A connection belongs to two processes, so a restarted daemon gets no message that was sent to its
+predecessor. A cut drops the messages of one direction. If the cut lasts, the connection closes and
+both ends get `PeerDown`. A clog delays all messages of one direction, then delivers them at once.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Weather:
-    """What this world's network does to messages; probabilities in [0, 1], delays in us."""
+    """The network's quality. `loss` and `duplicate` are probabilities per message."""
 
     delay_min_us: int = 100
     delay_max_us: int = 1000
@@ -43,7 +43,7 @@ class Conn:
 
 
 class Network:
-    """All connections; keyed (source host index, target host index)."""
+    """All connections. Pairs of hosts are keyed by (source index, target index)."""
 
     def __init__(self, world: World, weather: Weather) -> None:
         self.world = world
@@ -54,8 +54,6 @@ class Network:
         self.clogged_until: dict[tuple[int, int], int] = {}
         self.sent = 0
         self.lost = 0
-
-    # --- messages ------------------------------------------------------------------------
 
     def send(self, source: Host, to: NodeId, message: Message) -> None:
         conn = self.by_node.get((source.index, to))
@@ -93,10 +91,10 @@ class Network:
             return
         target.deliver(Received(conn.source_process[0], message))
 
-    # --- connections ---------------------------------------------------------------------
+    # --- opening and closing connections --------------------------------------------------
 
     def reconsider(self, host: Host) -> None:
-        """Something changed at this host (start, crash, files, cuts): connect or lose peers."""
+        """Open or close the host's connections after a start, a crash or a change of clusterips."""
         for other in self.world.hosts:
             if other is not host:
                 self.reconsider_pair(host, other)
@@ -129,13 +127,13 @@ class Network:
         )
 
     def reaches(self, a: Host, b: Host) -> bool:
-        """Whether b's kernel answers a, with or without a daemon."""
+        """Whether host `b` would answer a ping from host `a`, even if its daemon is down."""
         return b.md_up and not {(a.index, b.index), (b.index, a.index)} & self.cut
 
     def _connect(self, a: Host, b: Host) -> None:
         if not self._reachable(a, b):
             return
-        if a.frozen or b.frozen:  # no HELLO from a frozen process
+        if a.frozen or b.frozen:  # a frozen daemon cannot complete the handshake
             self.world.after_us(200_000, self._connect, a, b)
             return
         old = self.conns.get((a.index, b.index))
@@ -168,7 +166,7 @@ class Network:
             if one.source.up and one.source.process == one.source_process:
                 one.source.deliver(PeerDown(node))
 
-    # --- faults --------------------------------------------------------------------------
+    # --- network faults -------------------------------------------------------------------
 
     def cut_pairs(self, pairs: set[tuple[int, int]]) -> None:
         self.cut |= pairs

@@ -1,7 +1,7 @@
-"""Writes that overtake their bitmap bit, as with the kernel's md: the fault, and scenes for it.
+"""Writes that reach a disk before their bitmap bit, as the kernel's md allows, and related scripts.
 
-A crash loses the bits of all chunks that the host has written lately, which is more than a kernel
-does. Copies may then differ until the repair has passed them; nothing acknowledged may be missing.
+A host crash loses the bits of all recently written chunks, which is worse than a real kernel. The
+copies may then differ until a repair has covered them, but no acknowledged write may be missing.
 """
 
 from mdcluster.core.model import ArrayState, FailMember, MemberState, ReAddMember
@@ -13,9 +13,9 @@ class Overtaking:
     def __init__(self, world):
         self.world = world
         self.on = False
-        self._unequal = {}  # (array UUID, dead life) -> blocks that differ without a bit
-        self._recovered = set()  # arrays in which a member has recovered with such blocks about
-        self._states = {}  # the latest committed
+        self._unequal = {}  # by (array, dead incarnation): the blocks that differ without a bit
+        self._recovered = set()  # arrays that recovered a member while they had unequal blocks
+        self._states = {}  # by array: the newest committed state
 
     def host_died(self, host):
         for array in host.md.arrays.values() if self.on else ():
@@ -36,7 +36,7 @@ class Overtaking:
 
     @staticmethod
     def _copies(array, block):
-        """With a member that md has dropped by itself: for the cluster it is still in sync."""
+        """Return the block's members, including any that md has failed ahead of a commit."""
         in_sync, roles = {m.device for m in array.state.in_sync}, array.layout.roles[block]
         dropped = [x for x in array.legs if x.faulty and x.device in in_sync and x.role in roles]
         return array.holders(block) + dropped
@@ -49,14 +49,14 @@ class Overtaking:
         self._states[state.uuid] = state
         if blocks and any(m.state is MemberState.RECOVERING for m in state.members):
             self._recovered.add(state.uuid)
-        for block in blocks if state.released else ():  # the manual: repair it under plain md
+        for block in blocks if state.released else ():  # the manual asks for a repair in plain md
             copies = self.world.check.copies(state)
             devices = list(copies[block]) if block < len(copies) else []
             for device in devices[1:]:
                 self.world.disk_of(device).data[block] = copies[block][devices[0]]
 
     def _check_return(self, before, state, blocks):
-        """A member that has recovered by the bitmaps alone does not change what is read."""
+        """Check that a member which returns by a bitmap recovery does not change what reads see."""
         if not any((was := before.member(m.device)) and was.unverified for m in state.in_sync):
             return
         old, new = (self.world.check.copies(one) for one in (before, state))
@@ -68,7 +68,7 @@ class Overtaking:
         return {b for (array, _), blocks in self._unequal.items() if array == uuid for b in blocks}
 
     def unrepaired(self, state):
-        """The blocks that may still differ in this state."""
+        """Return the blocks whose copies may still differ because no repair has covered them."""
         due = state.repair_sectors
         first = BLOCKS if due is None else layout_of(state).blocks_below(due)
         return {
@@ -79,19 +79,19 @@ class Overtaking:
         }
 
     def may_change(self, uuid, block):
-        """A recovered member that is read first shows its own version of an unfinished write."""
+        """Whether reads may change, as a recovered member can have another unfinished write."""
         return uuid in self._recovered and block in self._blocks(uuid)
 
 
 def _crash_in_a_write(run, then=lambda: None):
-    """The next host that has written one copy of a block, and not yet another, loses its power."""
+    """Cut the power of the next host whose write has reached only some of the members."""
     world = run.world
     for host in world.hosts:
         arrays = host.md.arrays.values() if host.md_up else ()
         if any(write.landed and write.pending for array in arrays for write in array.in_flight):
             host.crash(power=True)
             world.after_us(500_000, run.boot, host)
-            world.workload.io_until_us = 0  # no later write makes the copies equal
+            world.workload.io_until_us = 0  # a later write would make the copies equal again
             then()
             return
     world.after_us(300, _crash_in_a_write, run, then)
@@ -110,7 +110,7 @@ def crashes_while_a_member_is_out(run):
 
 
 def crashes_as_a_member_returns(run):
-    """The host has agreed to the re-add, but dies before it has applied it."""
+    """A follower prepares a re-add, but loses power before it applies the commit."""
     world, state = run.world, run.world.workload.array()
     device = state.in_sync[-1].device
     world.workload.wish(FailMember(state.uuid, device, "told to"))
@@ -127,7 +127,7 @@ def crashes_as_a_member_returns(run):
 
 
 def member_fails_before_the_repair(run, first=False):
-    """It is away while the other two are repaired."""
+    """A member fails after a host crash, misses the repair, and is then re-added."""
     world, state = run.world, run.world.workload.array()
     device = (state.in_sync[0] if first else run.rng.choice(state.in_sync)).device
 

@@ -1,11 +1,11 @@
-"""Automatic re-adds: their check, and scenes for them."""
+"""The check of automatic re-adds, and fault scripts that trigger them."""
 
 from mdcluster.core.model import ArrayState, FailMember, MemberState, ReAddMember
 from tests.sim.disks import EVERY_HOST
 
 
 def check(world, entry, before):
-    """The writer never brings back a member that an administrator has failed."""
+    """Check that the writer never automatically re-adds a member that an administrator failed."""
     if before is None or before.stamp.term != entry.stamp.term:
         return
     if not isinstance(entry.state, ArrayState):
@@ -25,7 +25,7 @@ def check(world, entry, before):
 
 
 def outage(run, then=lambda state, device: None):
-    """All hosts lose one member for a while."""
+    """One member refuses all hosts' writes for a while. `then` is called during the outage."""
     world, state = run.world, run.world.workload.array()
     device = state.in_sync[-1].device
     disk = world.disk_of(device)

@@ -1,4 +1,4 @@
-"""An administrator changes the timings of a simulated cluster."""
+"""Online changes of a simulated cluster's timings."""
 
 from dataclasses import replace
 
@@ -7,7 +7,7 @@ from mdcluster.core.joint_timing import values_of
 
 
 def longer(timing):
-    """Leases that outlast a whole election on `timing`."""
+    """Return timings whose leases outlast a whole election under `timing`."""
     names = ("lease", "election_min", "election_max", "io_lease", "evict")
     names += tuple(f"{name}_deadline" for name in ("apply", "prepare", "probe", "hold"))
     return replace(timing, **{f"{x}_ms": getattr(timing, f"{x}_ms") + 500 for x in names})
@@ -21,7 +21,7 @@ def configure(hosts, timing):
 
 
 def edit_files(run):
-    """Now and then a host is forgotten."""
+    """Change the timings in the hosts' settings, but occasionally skip a host."""
     world = run.world
     timing = run.rng.choice((world.timing, longer(world.timing), longer(world.timing)))
     world.load["timing_edits"] += 1
@@ -39,7 +39,7 @@ def waits(world):
 
 
 def writer_cut_off_in_change(run):
-    """The writer alone stores the first step towards longer leases."""
+    """The writer is cut off just as it starts a change to longer leases, which only it stores."""
     world = run.world
     writer = next(host for host in world.hosts if host.gate_open())
     others = [host for host in world.hosts if host is not writer]

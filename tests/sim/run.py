@@ -1,11 +1,11 @@
-"""Run many seeds, or replay one in words.
+"""Run the simulator on many seeds, or replay one seed with a log of its events.
 
     python -m tests.sim.run --seeds 1000 [--first 1|random] [--jobs 2] [--witness|--sites]
     python -m tests.sim.run --replay SEED [--everything]
 
-Prints seeds, simulated hours, speed against real time and the load that was on; a run whose
-load was too low is void. A sample of the seeds is run twice more, in processes with
-different hash seeds, and their traces are compared.
+The report shows the simulated time, the speed and the counts of faults and commands. The run fails
+if a count is below its minimum. To check determinism, a sample of the seeds runs in two more
+processes with different values of PYTHONHASHSEED, and their traces are compared.
 """
 
 from __future__ import annotations
@@ -38,8 +38,6 @@ PROGRESS_SEEDS = 500
 
 @dataclass(slots=True)
 class Result:
-    """What one seed came to."""
-
     seed: int
     violation: str
     simulated_us: int
@@ -57,10 +55,9 @@ def mix_of(seed):
 
 
 def one(seed: int) -> Result:
-    """Run one seed."""
     try:
         world, violation = run_seed(seed, node_core, mix_of(seed))
-    except Exception as error:  # noqa: BLE001 - name the seed; its replay shows the traceback
+    except Exception as error:  # noqa: BLE001 - report the seed; a replay shows the traceback
         return Result(seed, f"the simulator raised {error!r}", 0)
     load = Counter(world.load)
     load["witness worlds"] = int(seed % SHARE == 0)
@@ -79,7 +76,7 @@ def chunk(seeds: list[int]) -> list[Result]:
 
 
 def run_all(seeds: list[int], jobs: int) -> Iterable[Result]:
-    """Results in the order of the seeds."""
+    """Yield the results in the order of `seeds`, using `jobs` processes."""
     chunks = [seeds[i : i + CHUNK] for i in range(0, len(seeds), CHUNK)]
     if jobs == 1:
         for some in chunks:
@@ -97,7 +94,7 @@ def trace_of(seed: int, words: Words | None = None) -> str:
 
 
 def unrepeatable(seeds: list[int]) -> list[int]:
-    """The seeds whose traces differ between two processes with different hash seeds."""
+    """Return the seeds whose traces differ between two processes with different hash seeds."""
     command = [sys.executable, "-m", "tests.sim.run", "--traces", ",".join(map(str, seeds))]
 
     def traces(hash_seed: str) -> list[str]:
@@ -110,12 +107,12 @@ def unrepeatable(seeds: list[int]) -> list[int]:
 
 
 def too_low(load: Counter[str], seeds: int) -> list[str]:
-    """Which kinds of load were missing."""
+    """Describe each event count whose average per seed is below its minimum."""
     wanted = witness_worlds.LOAD_MIN if load["witness worlds"] == seeds else LOAD_MIN
     if load["site worlds"] == seeds:
         wanted = site_worlds.LOAD_MIN
     else:
-        seeds -= load["site worlds"]  # they issue none of the commands
+        seeds -= load["site worlds"]  # runs with two sites issue no random commands
     return [
         f"{name}: {load[name] / seeds:.3f} a seed, expected {least}"
         for name, least in wanted.items()
@@ -174,7 +171,7 @@ def replay(seed: int, *, everything: bool) -> int:
 
 def many(seeds: list[int], jobs: int, *, floors: bool) -> int:
     gc.freeze()
-    gc.set_threshold(100_000)  # with the default, collecting takes a fifth of the time
+    gc.set_threshold(100_000)  # by default, garbage collection takes a fifth of the run time
     began_s = time.monotonic()
     results = []
     for result in run_all(seeds, jobs):

@@ -1,10 +1,10 @@
-"""The md and metadata half of a simulated shell, with the queues of the executor.
+"""The simulated executor, which runs a daemon's effects on md and on the members' metadata.
 
-Effects of one array run one after the other; holds and copies begin in that order, and end in
-one of their own; superblocks, nonces, probes and openings have queues of their own.
+The effects of one array run one at a time. `HoldRange` and `LimitSync` start in that order, but
+then move to separate queues. Superblock writes, nonces, probes and device checks never wait there.
 
-Every gated write asks the gate (the host's own clock, now) and then is issued; a host that
-freezes in between issues it when it thaws.
+A metadata write first checks the write gate on the host's own clock, and is issued afterwards. A
+host that freezes in between issues the write when it thaws.
 """
 
 from __future__ import annotations
@@ -80,10 +80,10 @@ HUNG_US = 4_000_000
 
 
 class ArrayShell(Copying):
-    """Carries out what concerns arrays for one host, for one daemon."""
+    """Runs one daemon's effects that concern arrays."""
 
     array_class = MdArray
-    write_error = "write error"  # of a superblock
+    write_error = "write error"  # the reason reported for a failed superblock write
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -94,7 +94,7 @@ class ArrayShell(Copying):
         self.stopped: dict[ArrayId, StoppedArray] = {}
         self.stop_rounds: dict[int, ArrayId] = {}
         self.torn_if_crashed: dict[str, list[Disk]] = {}
-        self.activations: Counter[ArrayId] = Counter()  # that have ended
+        self.activations: Counter[ArrayId] = Counter()  # how often this host has left each array
         self.gone = False
         entries = host.store.entries.values()
         states = [entry.state for entry in entries if isinstance(entry.state, ArrayState)]
@@ -121,7 +121,7 @@ class ArrayShell(Copying):
         }
 
     def crash(self) -> None:
-        """A superblock under way at the crash may be torn; a stop under way goes either way."""
+        """Model a killed daemon: superblock writes may tear, and array stops may still finish."""
         self.gone = True
         for array in list(self.host.md.arrays.values()) if self.host.outlives else ():
             busy = array.in_flight or (array.sync is not None and array.sync.copying)
@@ -129,7 +129,7 @@ class ArrayShell(Copying):
                 self.world.load["stopped_unseen"] += 1
                 self._stop_array(array)
             array.closing = False
-            array.drained.clear()  # nobody waits for it any more
+            array.drained.clear()  # these callbacks belong to the dead daemon
             array.idle.clear()
             array.resubmit()
         for disk in [disk for disks in self.torn_if_crashed.values() for disk in disks]:
@@ -137,12 +137,12 @@ class ArrayShell(Copying):
                 disk.torn = True
                 self.world.load["torn_superblocks"] += 1
 
-    # --- queues --------------------------------------------------------------------------
+    # --- effect queues --------------------------------------------------------------------
 
     def add(self, effect: Effect) -> None:
         if isinstance(effect, DropNonces):
             for disk, nonce in self.nonces.pop(effect.op, []):
-                if disk.nonce == nonce:  # as members/nonces.py: not that of a later claim
+                if disk.nonce == nonce:  # like `members/nonces.py`, keep a later claim's nonce
                     disk.drop_nonce()
             return
         if isinstance(effect, ForgetPrepared):
@@ -172,7 +172,7 @@ class ArrayShell(Copying):
         self.starters[type(effect)](effect)
 
     def _launch(self, effect: HoldRange | LimitSync) -> None:
-        """Its turn among the effects of the array has come; what is behind does not wait."""
+        """Move the effect to its own queue, so that the array's later effects need not wait."""
         start = partial(self._start, effect)
         if isinstance(effect, HoldRange):
             start = partial(self._hold, effect, self.activations[effect.array])
@@ -203,11 +203,11 @@ class ArrayShell(Copying):
         return True
 
     def find(self, device: DeviceId) -> Disk | None:
-        """The disk this host finds by the device UUID in its superblock."""
+        """Return the disk with this device UUID, or None if this host cannot read it."""
         disk = self.world.disk_of(device)
         return disk if disk is not None and disk.reads_for(self.host.index) else None
 
-    # --- metadata ------------------------------------------------------------------------
+    # --- metadata writes ------------------------------------------------------------------
 
     def _write_superblocks(self, effect: WriteSuperblocks) -> None:
         entry = effect.entry
@@ -250,7 +250,7 @@ class ArrayShell(Copying):
                 failed.append((device, "it is an old copy"))
             elif not _takes(disk, entry.state):
                 if isinstance(entry.state, ArrayState) and entry.state.released:
-                    written.append(device)  # plain already: left alone
+                    written.append(device)  # the superblock is already plain, and stays unchanged
                 else:
                     failed.append((device, "its superblock is plain: it is not ours"))
             else:
@@ -284,7 +284,7 @@ class ArrayShell(Copying):
         self.done(effect, NoncesWritten(effect.op, problem, tuple(claimed)))
 
     def _claim(self, effect: WriteNonces, member: NewMember, disk: Disk) -> str:
-        """'' if the nonce was written; what is adopted or added again keeps its superblock."""
+        """Write a nonce, and return any error text. Only a new member loses its superblock."""
         known = self.host.store.entries.get(effect.array)
         state = known.state if known is not None else None
         known_as = (state.member, state.former) if isinstance(state, ArrayState) else ()
@@ -319,7 +319,7 @@ class ArrayShell(Copying):
             disk.erase()
         self.done(effect, Erased(effect.op, problem))
 
-    # --- prepare, apply ------------------------------------------------------------------
+    # --- preparing and applying commits ---------------------------------------------------
 
     def _prepare(self, effect: PrepareDevices) -> None:
         if effect.check_unused:
@@ -363,7 +363,7 @@ class ArrayShell(Copying):
         return disk.superblock.stamp, ""
 
     def _note_round(self, effect: PrepareDevices) -> None:
-        """As the executor: a round about devices shows that earlier stops are over."""
+        """Track prepared stops. As in the executor, a later round about devices cancels them."""
         if effect.stopping:
             self.stop_rounds[effect.op] = effect.array
         elif not (effect.readonly or effect.check_unused) and effect.array in self.stopped:
@@ -411,7 +411,7 @@ class ArrayShell(Copying):
         return False
 
     def _restart(self, uuid: ArrayId, op: int) -> None:
-        """The round was abandoned. A start that fails is tried again."""
+        """Restart the array after its prepared stop was abandoned, and retry if that fails."""
         if (stopped := self.stopped.get(uuid)) and stopped.clean:
             stopped.ops.discard(op)
             if not stopped.ops and stopped.state is not None and self._bring(stopped.state):
@@ -419,7 +419,7 @@ class ArrayShell(Copying):
         self._free(uuid)
 
     def _prepare_shut(self, effect: PrepareDevices) -> Prepared:
-        """Read-only, as long as nobody has it open."""
+        """Make the array read-only for a prepare round, unless an application has it open."""
         array = self.md(effect.array)
         if array is not None:
             busy = array.in_flight or array.held or array.waiting or array.failure_held
@@ -462,20 +462,20 @@ class ArrayShell(Copying):
             problem = self._bring(state)
             array = self.md(state.uuid)
             if not problem and array is not None and array.misses_a_member:
-                self.host.later(
-                    300, self._apply, effect
-                )  # a new member is there when they are over
+                # The commit counts as applied only when all writes in flight reach the new member.
+                self.host.later(300, self._apply, effect)
                 return
         self.world.check.applied(self.host, entry, problem)
-        # For a member that the kernel has set faulty, the planner refuses before md does.
+        # Only the embedded driver reports a lost last copy. With a kernel, planning fails first.
         lost = problem == LAST_GOOD and self.world.quirks.embedded
         block_bytes = self.world.quirks.block_bytes if self.md(ArrayId(entry.key)) else 0
         self.done(effect, Applied(entry.key, entry.stamp, problem, lost, block_bytes))
 
     def _give_up_if_deadlocked(self, array: MdArray, write) -> None:
-        """Without error gates, a node that stops a sync and one that moves a range can wait for
-        each other. The driver's deadline ends that with a reset (KERNEL.md). Any other jam
-        must end without one, so it has no deadline here."""
+        """Report md as hung if a sync stop here and a range move elsewhere wait for each other.
+
+        The kernel driver's deadline ends this deadlock with a reset. No other jam may need one.
+        """
         if self.md(array.uuid) is not array or write not in array.held or array.moving:
             return
         others = (x.md.arrays.get(array.uuid) for x in self.world.hosts if x.up)
@@ -502,7 +502,7 @@ class ArrayShell(Copying):
         if slot is None:
             return "the commit lists no bitmap slot for this life"
         if host.spectator:
-            return ""  # listed by what the daemon before has prepared: it leaves
+            return ""  # the commit lists this host because its previous daemon was a voter
         array = self.array_class(host, state, slot.index)
         if self.is_fresh(state.uuid, slot):
             self._clear_slot(state, slot.index)
@@ -521,7 +521,7 @@ class ArrayShell(Copying):
         return problem
 
     def is_fresh(self, array: ArrayId, slot: Slot) -> bool:
-        """Whether this life has surely not used the slot before this process began."""
+        """Whether this incarnation has certainly not written to the bitmap slot yet."""
         return (array, slot) not in self.slots_known
 
     def _clear_slot(self, state: ArrayState, index: int) -> None:
@@ -549,7 +549,7 @@ class ArrayShell(Copying):
         self.done(effect, ArrayLeft(effect.array, clean))
 
     def _drains(self, array: MdArray, again: Callable[[Any], None], effect: Effect) -> bool:
-        """Something is in flight: what is to be done is done again when it has returned."""
+        """Begin closing the array. If I/O is in flight, return True and call `again` later."""
         array.closing = True
         if array.sync is not None and array.sync.copying:
             array.sync.stopping = True
@@ -566,12 +566,12 @@ class ArrayShell(Copying):
         array.held, array.waiting = [], []
         del self.host.md.arrays[array.uuid]
 
-    # --- failures ------------------------------------------------------------------------
+    # --- member failures ------------------------------------------------------------------
 
     def _unblock(self, effect: Unblock) -> None:
         array = self.md(effect.array)
         if array is not None and array.jammed:
-            # The driver tries as long as md is kept: more may be in flight yet.
+            # The driver retries while md is jammed, because more writes may still fail.
             array.free_hold(tuple(x for x in effect.devices if x in array.readable()))
             self.host.later(1000, self._unblock, effect)
             return
@@ -601,10 +601,10 @@ class ArrayShell(Copying):
             problem = "write error"
         self.done(effect, Probed(effect.op, problem))
 
-    # --- holds, reads --------------------------------------------------------------------
+    # --- suspended ranges and pinned reads ------------------------------------------------
 
     def _is_outdated(self, effect: HoldRange, activation: int) -> bool:
-        """As the executor: a range of an earlier activation is answered, and not applied."""
+        """If the host has left the array since the effect was queued, reply and return True."""
         if activation == self.activations[effect.array]:
             return False
         runs = self.md(effect.array) is not None
@@ -625,7 +625,7 @@ class ArrayShell(Copying):
             return
 
         def drained() -> None:
-            held = self.md(effect.array) or array  # it may have restarted while this was late
+            held = self.md(effect.array) or array  # the array may have restarted during the delay
             held.moving = False
             count = self.world.quirks.write_count
             self.done(effect, Held(effect.array, lo, hi, held.clean, "", write_count=count))
@@ -643,7 +643,7 @@ class ArrayShell(Copying):
         if self._is_outdated(effect, activation):
             return
         array = self.md(effect.array)
-        if array is None:  # stopped meanwhile
+        if array is None:  # the array was stopped during the delay
             self._note_hold(effect)
             drained()
         else:
@@ -664,7 +664,7 @@ class ArrayShell(Copying):
             self.stopped[effect.array].pinned = effect.on
         self.done(effect, None)
 
-    # --- bitmap --------------------------------------------------------------------------
+    # --- bitmap slots ---------------------------------------------------------------------
 
     def _bits_answer(self, effect: SetBits | MergeBits, mask: int) -> None:
         array = self.md(effect.array)
@@ -704,14 +704,14 @@ class ArrayShell(Copying):
 
 
 def _takes(disk: Disk, state: object) -> bool:
-    """Whether a superblock of this state goes onto the disk: a plain one is not ours any more."""
+    """Whether the superblock may be written. A plain one is replaced only by an adoption."""
     if not isinstance(state, ArrayState) or not disk.plain or disk.torn:
         return True
     return bool(disk.nonce) and not state.released
 
 
 def _is_old_copy(disk: Disk, effect: WriteSuperblocks) -> bool:
-    """As mdcluster.members.area: such a member gets neither a ring record nor a superblock."""
+    """Whether the disk is an old copy of a member. `members/area.py` writes nothing to those."""
     member = effect.entry.state.member(disk.device)
     if member is None or disk.superblock is None or disk.plain:
         return False
@@ -724,7 +724,7 @@ def _adoptable(disk: Disk, adopt: AdoptArray) -> bool:
 
 
 def _queue_of(effect: Effect) -> str:
-    """As the executor: what has a queue of its own delays nothing else of the array."""
+    """Return the key of the effect's queue. Effects in different queues run concurrently."""
     kind = type(effect).__name__
     if isinstance(effect, WriteSuperblocks):
         return f"{kind} {effect.entry.key}"

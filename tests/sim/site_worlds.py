@@ -1,12 +1,12 @@
-"""Worlds with two sites. Each has hosts and a storage box; a witness is reachable from both.
+"""Simulated runs with two sites. Each has hosts and a storage box, and both can reach a witness.
 
-A site loses its power, all links to the other site, or only the storage link, and returns. Nobody
-helps, except to reboot hosts that reservations have locked out, and to add a disk anew whose
-superblock the power cut has torn. Three more invariants hold here:
+A site loses its power, all its links to the other site, or only the storage link, and later
+returns. The administrator only reboots preempted hosts, adds a disk again if its superblock is
+torn, and re-adds members whose failure was unrelated. These runs check three more invariants:
 
-* writes go on within a bound, on the writer's side if both sides are alive;
-* every member returns;
-* what the survivors have read of a lost host's unfinished write does not change back.
+* Writes resume within a bounded time, at the writer's site if both sites are alive.
+* Every member returns to the array.
+* A lost host's unfinished write is not reverted once a surviving host has read it.
 """
 
 from dataclasses import replace
@@ -26,7 +26,7 @@ from tests.sim.witness_worlds import with_witness
 from tests.sim.world import SIM_TIMING, WATCHDOG_TIMING, Quirks
 
 SHARE = 23
-"""One seed in so many."""
+"""Seeds divisible by this number have two sites, unless `run.mix_of` picks another kind first."""
 SITES = ("east", "west")
 LOOK_US = 100_000
 LANDED_US = 5 * SECOND_US
@@ -43,12 +43,12 @@ LOAD_MIN = {
 
 
 class Reservations:
-    """The provider of mdcluster.fence.reservation, then that for reboots."""
+    """A model of fencing by `mdcluster.fence.reservation`. A reboot also counts as a fence."""
 
     def __init__(self, world, aborts):
         self.world = world
         self._wait_us = 0 if aborts else LANDED_US
-        self._seen_us = {}  # by fencing daemon, life and disk: since when it is locked out
+        self._seen_us = {}  # by (core, victim, disk): when that core first preempted the victim
 
     def fence(self, host, ask):
         waits = partial(FenceWaits, ask.life, heard_ms=ask.heard_ms)
@@ -77,14 +77,14 @@ class Reservations:
 
 
 class SiteFaults:
-    """Each kind of fault is a method that starts it, and returns the site that must go on."""
+    """Injects site faults. Each fault's method starts it, and returns the site that must go on."""
 
     def __init__(self, kinds, run):
         self.run, self.world, self.rng = run, run.world, run.rng
         self.kinds = kinds
         self.uuid = self.world.workload.arrays[0]
         self._state = None
-        self._read = {}  # by block: the newest value that a survivor has read
+        self._read = {}  # by block: the newest value that a surviving host has read
         self._calm_by_us = self.world.now_us + RETURN_US
         self._lost = None
         self._struck = 0
@@ -101,7 +101,7 @@ class SiteFaults:
     def _writer_site(self):
         return next(h.index % 2 for h in self.world.hosts if h.up and h.gate_open())
 
-    # --- the faults ----------------------------------------------------------------------
+    # --- the kinds of site fault ----------------------------------------------------------
 
     def power(self):
         site = self.rng.randrange(2)
@@ -122,7 +122,7 @@ class SiteFaults:
         return self._writer_site()
 
     def hung_daemon(self):
-        """A host writes on without its daemon, while the others lose its site's box."""
+        """A host keeps writing without its daemon, while the other site loses that host's disks."""
         site = 1 - self._writer_site()
         self.hosts(site)[0].crash()
         self._cut_storage(1 - site, site)
@@ -144,7 +144,7 @@ class SiteFaults:
             disk.mend()
 
     def _heal(self):
-        """Links, boxes and hosts return in any order."""
+        """Bring back the network, the storage and the hosts, in random order."""
         world = self.world
         world.say(None, "the site returns")
         world.after_us(self.rng.randrange(SECOND_US), self._heal_storage)
@@ -161,7 +161,7 @@ class SiteFaults:
         if self._waits():
             self.world.after_us(2 * SECOND_US, self._reboot_locked_out)
 
-    # --- one after the other -------------------------------------------------------------
+    # --- scheduling faults and checking the recovery --------------------------------------
 
     def _look(self):
         world = self.world
@@ -171,7 +171,7 @@ class SiteFaults:
             return
         wishes = list(world.workload.wishes.values())
         if self._state is None and all(wish.answer == "refused" for wish in wishes):
-            world.workload.wish(wishes[0].change)  # the witness was just being added
+            world.workload.wish(wishes[0].change)  # retry a --create refused during witness setup
         if not self.run.waits():
             self._strike()
         elif world.now_us > self._calm_by_us:
@@ -184,7 +184,7 @@ class SiteFaults:
         world.say(None, "two sites:", kind)
         winner, bound_us = getattr(self, kind)(), self._bound_us(kind)
         for_us = bound_us + SECOND_US
-        if winner is None or self.rng.random() < 0.3:  # it returns in the middle of the takeover
+        if winner is None or self.rng.random() < 0.3:  # the site returns during the takeover
             for_us = self.rng.randrange(SECOND_US // 2, bound_us)
         else:
             world.after_us(bound_us - SECOND_US, self._expect_writes, winner, world.workload)
@@ -197,7 +197,7 @@ class SiteFaults:
         self._calm_by_us = world.now_us + for_us + 6 * SECOND_US + RETURN_US
 
     def _bound_us(self, kind):
-        """Without the time in which a reset host's writes may land."""
+        """Return how soon writes must resume. This does not allow for `device_timeout_ms`."""
         timing = self.world.timing
         by_time = timing.watchdog_ms and kind != "storage_cut"
         return 6 * SECOND_US + (timing.watchdog_reset_ms * 1000 if by_time else 0)
@@ -213,7 +213,7 @@ class SiteFaults:
             self.world.after_us(SECOND_US, check, workload.last_value)
 
     def _restart_a_daemon(self, struck):
-        """Not in the next fault: that could hand the writer role to the other site."""
+        """Restart a daemon, unless the next fault has begun: the writer could then change sites."""
         if self.world.trouble and struck == self._struck:
             host = self.rng.choice(self.world.hosts)
             host.crash()
@@ -234,7 +234,7 @@ class SiteFaults:
                 load["members back unverified"] += member.unverified
                 load["recoveries resumed"] += member.resume_sectors > 0
             if member.state is MemberState.FAULTY and was.state is MemberState.IN_SYNC:
-                self._read = {}  # an unfinished write may go with the member that was read
+                self._read = {}  # an unfinished write may vanish with the member that served it
         recovers = state.sync and any(m.state is MemberState.RECOVERING for m in state.members)
         if recovers and self._lost is not None and self.world.trouble:
             self.world.after_us(self.rng.randrange(400_000), self._flap, self._lost)
@@ -248,14 +248,14 @@ class SiteFaults:
         elif value > self.world.check.acked.get((self.uuid, block), 0) and any(
             key == (self.uuid, block) for key in self.world.workload.outstanding
         ):
-            return  # a write is under way
+            return  # a write to this block is in flight, so either value is valid
         elif value < self._read.get(block, 0):
             self.world.check.fail(f"(7) block {block} changes back to {value} after a site's loss")
         else:
             self._read[block] = value
 
     def _waits(self):
-        """Without sites, a member whose failure was unrelated is the administrator's."""
+        """List the members and hosts that are still out, and re-add those that need a command."""
         if (state := self.world.array(self.uuid)) is None:
             return ["the array is not created"]
         out = [m for m in state.members if m.state is not MemberState.IN_SYNC]
@@ -279,7 +279,7 @@ class SiteFaults:
         return member.state is MemberState.FAULTY and disk is not None and disk.torn
 
     def _add_anew(self, state, member):
-        """What the refusal of its re-add says to do: nothing proves where that disk has been."""
+        """Remove the member, then add its disk as new. A torn superblock rules out a re-add."""
         load = self.world.workload
         if member in state.members:
             load.wish(RemoveMember(self.uuid, member.device))

@@ -1,4 +1,4 @@
-"""Invariant 8: a spectator stops reading a dropped member within its bound."""
+"""The check of invariant 8: a spectator stops reading a dropped member within a bounded time."""
 
 from mdcluster.core.effects import Apply, LeaveArray
 from mdcluster.core.events import Applied
@@ -11,7 +11,7 @@ def _readable(state):
 
 
 class DroppedMembers:
-    """For one world: since when each member has been missing writes, or barred to spectators."""
+    """The time at which each member became unsafe for spectators to read."""
 
     def __init__(self, world):
         self.world = world
@@ -40,13 +40,13 @@ class DroppedMembers:
 
 
 class SpectatorReads:
-    """For one daemon: the members that its md would read as a spectator, and its read leases."""
+    """One daemon's read leases, and the members that it would read as a spectator."""
 
     def __init__(self, host):
         self.host = host
         self.dropped = host.dropped
         self.until_ms = {}
-        self.states = {}  # per array: the entry that was applied last, and those under way
+        self.states = {}  # by array: the last applied entry and the entries being applied
 
     def allow(self, effect):
         self.until_ms[effect.array] = effect.until_ms
@@ -72,7 +72,7 @@ class SpectatorReads:
             self.states[event.key] = [e for e in self.states[event.key] if e.stamp >= event.stamp]
 
     def serves(self, array, *, kernel=False):
-        """The kernel reads until it is told to stop; the embedded driver looks at the clock."""
+        """Whether reads succeed. With `kernel`, they succeed until the daemon blocks them."""
         until_ms = self.until_ms.get(array)
         return until_ms is None or until_ms > (0 if kernel else self.host.clock_ms())
 
@@ -91,7 +91,7 @@ class SpectatorReads:
 
 
 def misses_a_failure(run):
-    """The spectator is cut off while a member fails. After the healing it has to read again."""
+    """The spectator is cut off while a member fails. Once reconnected, it must serve reads."""
     world = run.world
     spectator, array = world.hosts[-1], world.workload.arrays[0]
 

@@ -1,4 +1,4 @@
-"""Snapshots: administrators who split and rejoin, invariant 11, and scenes for planted bugs."""
+"""Snapshots in the simulator: random splits and rejoins, the check of invariant 11, and scripts."""
 
 from functools import partial
 
@@ -18,17 +18,17 @@ from tests.sim.disks import BLOCK_SECTORS
 
 
 class Snapshots:
-    """Writes are numbered as they begin, so the numbers on a disk tell what it must also hold."""
+    """Checks that each snapshot is one point in time, using the writes' sequence numbers."""
 
     def __init__(self, world):
         self.world = world
-        self._current = {}  # by array
-        self._acked = {}  # by array: block, value, and the newest write begun by then
-        self._frozen = {}  # by array: the data when it became ready
-        self._ending = set()  # a rejoin writes metadata before its commit
+        self._current = {}  # by array: the committed snapshot, or None
+        self._acked = {}  # by array: (block, value, newest write begun at its acknowledgement)
+        self._frozen = {}  # by array: the snapshot's data at the moment that it became ready
+        self._ending = set()  # snapshots being rejoined or forgotten, which may get metadata writes
 
     def _follow_up(self, uuid):
-        """Backups end, and disks are replaced or the array is stopped while they last."""
+        """Keep issuing commands for the snapshot or its array until the snapshot has ended."""
         world, workload = self.world, self.world.workload
         if not world.trouble or (state := world.array(uuid)).snapshot is None:
             return
@@ -39,7 +39,7 @@ class Snapshots:
         world.after_us(world.rng.randrange(300_000, 2_000_000), self._follow_up, uuid)
 
     def split_or_rejoin(self, state=None):
-        """In a third of the cases the writer dies at some step of it."""
+        """Create, use or end a snapshot. In a third of the cases, kill the writer meanwhile."""
         world, rng, workload = self.world, self.world.rng, self.world.workload
         if (state := state or workload.array()) is None:
             return
@@ -97,7 +97,7 @@ class Snapshots:
         if new.ready:
             disk = world.disk_of(new.device)
             data = self._frozen[array] = list(disk.data)
-            # mdcluster.runtime.snapshots refuses to assemble an old copy.
+            # Skip an old copy, because `mdcluster.runtime.snapshots` refuses to assemble it.
             if disk.newest >= state.member(new.device).left_at:
                 self._check_cut(state, data[: state.size_sectors // BLOCK_SECTORS])
 
@@ -118,43 +118,43 @@ def _split_last(world):
 
 
 def one_node_is_late(run):
-    """A follower writes on to the member for a while after the others have dropped it."""
+    """One follower keeps writing to the split member for a while after the others have stopped."""
     world = run.world
     late = next(host for host in world.hosts if not host.gate_open())
     for array in late.md.arrays.values():
-        array.pinned = True  # or its stale reads would break invariant 5 first
+        array.pinned = True  # otherwise its stale reads would violate invariant 5 first
     late.applies_nothing = True
     world.after_us(400_000, setattr, late, "applies_nothing", False)
     _split_last(world)
 
 
 def slow_member(run):
-    """A write to the member is still in flight when all nodes have dropped it."""
+    """A write to the split member is still in flight after all nodes have dropped the member."""
     world = run.world
     list(world.disks.values())[-1].slow_us = 900_000
     world.after_us(100_000, _split_last, world)
 
 
 def re_added(run):
-    """Somebody takes the snapshot for a failed member."""
+    """An administrator mistakes the snapshot for a failed member, and tries to re-add it."""
     _split_last(run.world)
     run.world.after_us(1_000_000, run.world.workload.re_add_member)
 
 
 def replaced_while_stopped(run):
-    """During a split, a node sits in an abandoned stop while the remaining disk is replaced.
+    """During a split, the remaining disk is replaced while a node is stuck in an abandoned stop.
 
-    Its writes since the split are marked only in its own slot, on the old disk.
+    That node's writes since the split are marked only in its own bitmap slot on the old disk.
     """
     world, load = run.world, run.world.workload
     uuid, spare = load.arrays[0], load.new_member(world.add_disk("/disk/new").path)
     node, busy = [host for host in world.hosts if not host.gate_open()]
 
     def stop():
-        load.io_until_us = 0  # nobody writes these blocks anew
+        load.io_until_us = 0  # later writes would hide the difference between the members
         world.after_us(100_000, load.wish, StopArray(uuid))
         busy.shell.starters[PrepareDevices] = partial(_refuse_stop, busy.shell)
-        node.shell._forget = lambda _: None  # the Abandon is lost
+        node.shell._forget = lambda _: None  # act as if the `Abandon` message were lost
 
     def rejoin():
         state = world.array(uuid)
@@ -173,7 +173,7 @@ def replaced_while_stopped(run):
 
 
 def _refuse_stop(shell, effect):
-    """The array is opened between the check for users and the stop."""
+    """Refuse a stop, as if the array had been opened just after the check that it is unused."""
     if effect.stopping and not effect.check_unused:
         shell.done(effect, Prepared(effect.op, "the array is open", (), ()))
     else:

@@ -1,7 +1,7 @@
-"""Prepared stops in a simulated shell, as mdcluster.runtime.standing carries them out.
+"""A model of prepared stops, which `mdcluster.runtime.standing` implements in the product.
 
-The array really stops: md forgets its in-memory bits, and commits pass it by. If the stop is
-abandoned, the array starts again from the newest state, with the bits that its members have.
+The array really stops, so md forgets its in-memory bits and misses commits. If the stop is
+abandoned, the array restarts from the newest state, with the bits that are on its members.
 """
 
 from dataclasses import dataclass, field
@@ -18,8 +18,8 @@ class StoppedArray:
     pinned: bool = True
     activated: bool = False
     shut_by: set[int] = field(default_factory=set)
-    ops: set[int] = field(default_factory=set)  # the rounds that keep it stopped
-    clean: bool = True  # if not, it stays down until the core has left it
+    ops: set[int] = field(default_factory=set)  # the prepare rounds that keep the array stopped
+    clean: bool = True  # after an unclean stop, the array stays down until the core leaves it
 
     @classmethod
     def of(cls, array):
@@ -28,14 +28,14 @@ class StoppedArray:
         return cls(state, array.hold, array.pinned, activated, array.shut_by, clean=not array.torn)
 
     def note(self, state):
-        """After a member's failure, writes wait until the writer unblocks them."""
+        """Record a commit. If it fails a member, the array restarts with its writes blocked."""
         good = {m.device for m in state.writable}
         if self.state is not None and any(m.device not in good for m in self.state.writable):
             self.activated = False
         self.state = state
 
     def outlasts(self, entry):
-        """A commit of a later term ends the stop. An op begins with its writer's term."""
+        """Whether the stop survives this commit. An op's upper 32 bits are its writer's term."""
         return any(op >> 32 >= entry.stamp.term for op in self.ops)
 
     def restore(self, array):

@@ -1,4 +1,4 @@
-"""The fault mix of a seed, the faults themselves, and a run from birth to a quiet end."""
+"""The random configuration of each seed, and the phases of a simulated run."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ if TYPE_CHECKING:
     from tests.sim.words import Words
 
 RAID10 = 0.3
-"""In how many seeds the first arrays are raid10."""
+"""The share of seeds whose initial arrays are raid10."""
 SLOW_STORES = 0.2
-"""In how many seeds state directories are slow at times."""
+"""The share of seeds in which state directories are sometimes slow."""
 WATCHDOGS = 0.2
-"""In how many seeds the hosts have watchdogs."""
+"""The share of seeds in which the hosts have watchdogs."""
 
 
 @dataclass(slots=True)
 class Mix:
-    """What one seed is up to; every run uses a part of what there is (swarm testing)."""
+    """The configuration of one run. Each run uses only some faults and commands (swarm testing)."""
 
     hosts: int = 3
     spectators: int = 0
     disks: int = 2
-    raid10: tuple[int, int, int] | None = None  # one of RAID10_SHAPES, in place of `disks`
+    raid10: tuple[int, int, int] | None = None  # one of `RAID10_SHAPES`; overrides `disks`
     spares: int = 0
     arrays: int = 1
     assume_clean: bool = False
@@ -58,14 +58,14 @@ class Mix:
     timing: Timing = SIM_TIMING
     quirks: Quirks = field(default_factory=Quirks)
     dry_runs: bool = False
-    bad_sectors: int | None = None  # a seed
-    overtaking: bool = False  # a crash loses the newest bits
+    bad_sectors: int | None = None  # the random seed for bad sectors, or None for no bad sectors
+    overtaking: bool = False  # a host crash loses the newest bitmap bits
     script: Callable[[Run], None] | None = None
-    setup: Callable[[Run], None] | None = None  # before the first host starts
+    setup: Callable[[Run], None] | None = None  # called before the first host starts
 
 
 def random_mix(seed: int) -> Mix:
-    """The mix of this seed, from a generator of its own."""
+    """Draw the seed's configuration, without using the run's own random generator."""
     rng = Random(seed * 2_654_435_761 + 17)
     weather = Weather(
         delay_max_us=rng.choice((400, 1_000, 5_000, 20_000)),
@@ -86,7 +86,7 @@ def random_mix(seed: int) -> Mix:
         outlives=outlives,
         fence_agent=outlives and rng.random() < 0.6,
     )
-    late_rng = Random(seed * 40_503 + 5)  # later inventions, beside what seeds drew before
+    late_rng = Random(seed * 40_503 + 5)  # a second generator keeps the draws of `rng` unchanged
     quirks.kernel_md = late_rng.random() < 0.6
     quirks.chunk_blocks = late_rng.choice((1, 1, 4, 8))
     quirks.serial_holds = late_rng.random() < 0.4
@@ -115,7 +115,7 @@ def random_mix(seed: int) -> Mix:
         mix.timing = WATCHDOG_TIMING
         mix.quiet_us += (WATCHDOG_TIMING.watchdog_fence_ms + WATCHDOG_PERIODS * RESTART_MS) * 1000
     if "exclusive" in admin:
-        mix.quiet_us += 60 * SECOND_US  # the writer role visits each owner
+        mix.quiet_us += 60 * SECOND_US  # the writer role must move to each array's owner to sync
     if late_rng.random() < RAID10:
         mix.raid10 = late_rng.choice(RAID10_SHAPES)
     mix.dry_runs = late_rng.random() < 0.5
@@ -127,12 +127,12 @@ def random_mix(seed: int) -> Mix:
     quirks.seems_idle = Random(f"seems idle {seed}").random() < 0.3
     mix.bad_sectors = seed
     if mix.overtaking:
-        mix.quiet_us += 30 * SECOND_US  # the writer role visits the nodes of each array once more
+        mix.quiet_us += 30 * SECOND_US  # repairs after crashes need more writer transfers
     return mix
 
 
 class Run:
-    """One seed from birth to the quiet end."""
+    """The simulation of one seed, from bootstrap until the cluster has settled."""
 
     def __init__(
         self,
@@ -158,7 +158,7 @@ class Run:
         self.world.check.overtaking.on = self.mix.overtaking
         self.rng = self.world.rng
         self.faults = Faults(self.world, self.boot)
-        self.also_waits: Callable[[], list[str]] = list  # of a script
+        self.also_waits: Callable[[], list[str]] = list  # a script's additions to `waits`
         self._people()
         if self.mix.setup is not None:
             self.mix.setup(self)
@@ -188,10 +188,8 @@ class Run:
         lines += [Line(f"s{i}", True, 100) for i in range(self.mix.spectators)]
         return tuple(lines)
 
-    # --- the run -------------------------------------------------------------------------
-
     def go(self) -> World:
-        """Birth, creation, trouble, quiet; raises Violation."""
+        """Run all phases: bootstrap, faults, healing and settling. This may raise `Violation`."""
         world, mix = self.world, self.mix
         for host in world.hosts[: mix.hosts] + [h for h in world.hosts if h.spectator]:
             world.after_us(self.rng.randrange(1, 300_000), host.boot)
@@ -244,14 +242,14 @@ class Run:
         self.world.workload.vouch_for_the_dead()
 
     def _end(self) -> None:
-        """Applications come to rest, then everything is compared."""
+        """Stop the applications' I/O, then check that all copies of each block are equal."""
         world = self.world
         world.workload.io_until_us = 0
         world.run_until(world.now_us + SECOND_US)
-        # A late Abandon may just have let waiting writes go.
+        # A late `Abandon` may just have unblocked some writes, so wait for those too.
         arrays = [array for host in world.hosts if host.md_up for array in host.md.arrays.values()]
         world.run_until(world.now_us + SECOND_US, lambda: not any(a.in_flight for a in arrays))
-        if not self._settled():  # a proposal has outlived the node that asked, or its refusal
+        if not self._settled():  # a proposal can still commit after its node died or refused it
             self._settle()
         world.check.periodic()
         for uuid in world.workload.arrays:
@@ -263,7 +261,7 @@ class Run:
                 if (uuid, block) not in world.workload.undefined and len({*values.values()}) > 1:
                     world.check.fail(f"(6) members differ at the end: block {block}: {values}")
 
-    # --- the quiet end ---------------------------------------------------------------------
+    # --- healing and settling -------------------------------------------------------------
 
     def _heal(self) -> None:
         world = self.world
@@ -293,7 +291,7 @@ class Run:
         self._admit()
 
     def _admit(self) -> None:
-        """An administrator re-admits who lost its state, and restarts who gave an array up."""
+        """Every second, do an administrator's repairs, such as readmitting or restarting nodes."""
         self.world.after_us(SECOND_US, self._admit)
         self.world.workload.admit_again()
         self.world.workload.go_on()
@@ -307,7 +305,7 @@ class Run:
         return not self.waits()
 
     def waits(self) -> list[str]:
-        """What is not as it should be in quiet times."""
+        """Return the reasons why the cluster has not settled yet."""
         world = self.world
         waits = [f"{h.name} is down" for h in world.hosts if not h.up]
         waits += world.witnesses.waits() + self.also_waits()
@@ -366,7 +364,7 @@ class Run:
             waits += [f"{host.name} has not applied the bad sectors"] * (late and array is not None)
         return waits
 
-    # --- faults, administrators ----------------------------------------------------------
+    # --- injecting faults and commands ----------------------------------------------------
 
     def boot(self, host: Host) -> None:
         if not host.up and host.lines:
@@ -389,7 +387,7 @@ class Run:
         VERBS[self.rng.choice(self.mix.admin)](self)
 
     def reload_some(self) -> None:
-        """Files differ between nodes for a while; voters come and go in any order."""
+        """Give some hosts a clusterips with another number of voters, so that the files differ."""
         voters = self.rng.randrange(2, self.mix.hosts + self.mix.late_voter + 1)
         lines = self._lines(max(voters, 2))
         self.world.load["reloads"] += 1
@@ -401,9 +399,9 @@ class Run:
                 self.world.after_us(self.rng.randrange(1, 300_000), self.boot, host)
 
     def change_roles(self) -> None:
-        """Some voters, perhaps all but one, are to be spectators; not every node hears of it."""
+        """Turn some voters into spectators, in the clusterips of most but not all hosts."""
         if not self.world.check.seen:
-            return  # the founders are not known yet
+            return  # the cluster has not been bootstrapped yet
         lines = self._other_roles(self._lines(self.mix.hosts))
         self.world.load["roles"] += 1
         for host in self.world.hosts:
@@ -411,7 +409,7 @@ class Run:
                 self.reload(host, lines)
 
     def _other_roles(self, lines: tuple[Line, ...]) -> tuple[Line, ...]:
-        """One founder stays, at least: other voters alone would found another cluster."""
+        """Make random voters spectators. One founder stays, or the rest would bootstrap again."""
         first = [f"n{i}" for i in range(self.mix.hosts)]
         gone = self.rng.sample(first, self.rng.randrange(len(first)))
         history = self.world.check.cluster_history
@@ -421,7 +419,7 @@ class Run:
         return tuple(replace(x, spectator=x.spectator or x.name in gone) for x in lines)
 
     def reload(self, host: Host, lines: tuple[Line, ...]) -> None:
-        """Another role takes a restart of the daemon."""
+        """Give the host a new clusterips. Changing between voter and spectator needs a restart."""
         if host.lines == lines:
             return
         self.world.set_lines(host, lines)
@@ -442,7 +440,7 @@ def run_seed(
     *,
     words: Words | None = None,
 ) -> tuple[World, str]:
-    """The world after the run of this seed, and what was violated ('' if nothing)."""
+    """Run one seed. Return the final world and the violation's text, or "" if there was none."""
     run = Run(seed, core_factory, mix, words=words)
     try:
         run.go()

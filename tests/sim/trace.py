@@ -1,4 +1,4 @@
-"""A hash of all that the cores of one run see and do, to compare two runs of a seed."""
+"""A hash of all events and effects of a run's cores, for comparing two runs of one seed."""
 
 import hashlib
 from dataclasses import fields, is_dataclass
@@ -13,7 +13,7 @@ from tests.sim.cores import node_core
 class Trace:
     """Hashes each step's time, event and effects with all values, and each message's bytes.
 
-    That costs more than the simulation itself, so only runs that are compared use it.
+    Hashing takes longer than the simulation itself, so only runs that are compared use a trace.
     """
 
     def __init__(self):
@@ -24,7 +24,7 @@ class Trace:
         return self._hash.hexdigest()[:16]
 
     def core(self, host):
-        """A core factory in place of `node_core`."""
+        """Build a core as `node_core` does, but add each of its steps to the hash."""
         node = node_core(host)
         step = node.step
 
@@ -41,7 +41,7 @@ class Trace:
 
 
 def _values(value):
-    """Fields count by position, so renaming one keeps the hash. Sets have no order."""
+    """Convert a value to plain tuples that do not depend on field names or the order of sets."""
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, Reason):

@@ -1,4 +1,4 @@
-"""What administrators do, by name. Every seed draws from all of it."""
+"""The simulated administrators' actions by name, and each seed's random choice among them."""
 
 from operator import attrgetter
 
@@ -43,15 +43,15 @@ VERBS = {
     "roles": _call("change_roles"),
 }
 CHANGE_VOTERS = ("reload", "roles")
-"""Not beside lost state directories: of fewer voters, one may be a majority."""
+"""Actions that are never mixed with lost state directories, which could then hit a majority."""
 _RARE = {"shutdown": 0.2, "roles": 0.25, "timings": 0.4, "reload": 0.7}
-"""These keep a cluster from doing much else."""
+"""Reduced probabilities for disruptive actions, which would crowd out all other activity."""
 _SEQUENCES = ("split", "exclusive", "replace_soon", "release_or_adopt", "start_old_copy")
-"""These take several commands to get anywhere."""
+"""Actions that need several commands to have an effect, and so are chosen more often."""
 
 
 def draw_verbs(rng):
-    """Some or all verbs, and up to three that come up often, so that they meet each other."""
+    """Choose a seed's actions. Up to three are made frequent, so that their features interact."""
     share = rng.choice((0.1, 0.25, 0.5, 1.0))
     verbs = [name for name in VERBS if rng.random() < share * _RARE.get(name, 1)]
     frequent = rng.sample((*VERBS, *_SEQUENCES * 2), rng.randrange(4))

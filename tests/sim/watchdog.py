@@ -1,7 +1,7 @@
-"""The watchdog of one simulated host, and the daemon's side of it.
+"""The watchdog device of a simulated host, and the daemon's code that feeds it.
 
-The hardware runs by a clock of its own and outlives the process; a process that is killed has
-it fed once more by the kernel. A host may freeze between the check and the feed.
+The device has its own clock and keeps running after the daemon dies. The kernel feeds it once more
+when the daemon is killed. A host may freeze between checking its deadline and feeding the device.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ STOPPED = -1
 
 
 class Watchdog:
-    """Fed as the core allows; where there are none, nobody asks."""
+    """A watchdog that is fed until the core's deadline. The first `allow` starts it."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
         self.world = host.world
-        self.rate_ppm = 0  # of its own clock
-        self.after_check: Callable[[], None] | None = None  # what happens between check and feed
+        self.rate_ppm = 0  # the drift of the watchdog's clock
+        self.after_check: Callable[[], None] | None = None  # runs once, just before a feed
         self._fed_us = STOPPED
-        self._opened_by: tuple[Life, int] | None = None  # the process that feeds it
+        self._opened_by: tuple[Life, int] | None = None  # the daemon that feeds the watchdog
         self._until_ms = 0
         self._starves = False
         self._extended_ms = 0
 
     @property
     def fires_at_us(self) -> int:
-        """By wall truth, unless it is fed before."""
+        """The true time at which the watchdog resets the host, unless it is fed again."""
         period_us = max(self.world.timing.watchdog_ms, self._extended_ms) * 1000
         return self._fed_us + period_us * (1_000_000 + self.rate_ppm) // 1_000_000
 
-    # --- the process -----------------------------------------------------------------------
+    # --- the daemon's side ----------------------------------------------------------------
 
     def allow(self, until_ms: int) -> None:
         host, self._until_ms = self.host, until_ms
@@ -70,18 +70,18 @@ class Watchdog:
             call, self.after_check = self.after_check, None
             call()
 
-    # --- the hardware ----------------------------------------------------------------------
+    # --- the watchdog device --------------------------------------------------------------
 
     def _feed(self) -> None:
         self._fed_us = self.world.now_us
         self.world.at_us(self.fires_at_us, self._fire, self._fed_us)
 
     def stop(self) -> None:
-        """The magic close, or the power is gone."""
+        """Disarm the watchdog, as a magic close or a power loss does."""
         self._fed_us = STOPPED
 
     def process_ended(self) -> None:
-        """The kernel closes its device, and feeds it (watchdog_release)."""
+        """Feed the watchdog once, as the kernel's `watchdog_release` does when the daemon dies."""
         if self._fed_us != STOPPED:
             self._feed()
 

@@ -1,4 +1,4 @@
-"""Witnesses as the port describes them, and the marks of --continue-without on the members."""
+"""Simulated witnesses, and the marks that --continue-without leaves on the members."""
 
 from collections import Counter
 from dataclasses import replace
@@ -10,7 +10,7 @@ from mdcluster.core.rules.witness import next_step
 
 
 class Storage:
-    """One witness. The write, the read of each record and the answer are separate moments."""
+    """One witness's storage. Other events can occur between an access's write, reads and reply."""
 
     def __init__(self, world, name):
         self.world = world
@@ -67,16 +67,16 @@ class Storage:
 
 
 class Witnesses:
-    """All witnesses of a world, and which one each host's settings name."""
+    """All witnesses of a run, and the witness that each host is configured to use."""
 
     def __init__(self, world):
         self.world = world
         self.storages = {}
-        self.copies = {}  # by host index: a clone that it uses in place of the witness
+        self.copies = {}  # by host index: a clone of the witness that the host uses by mistake
         self.settings = {}
         self.wanted = None
-        self.marks = {}  # by node: the term after the one in which it continued alone
-        self._waived = {}  # by process: the peer whose vote it casts, until that one connects
+        self.marks = {}  # by node: its term at its last --continue-without, plus one
+        self._waived = {}  # by daemon: the peer that it continues without, until the peer connects
         self._stored_alone = set()
 
     def new(self, last_man_standing=False, kind="disk"):
@@ -109,10 +109,10 @@ class Witnesses:
         settled = cluster is None or next_step(cluster, self.wanted) == cluster.witness
         return [] if settled else [f"the witness is {cluster.witness}, not {self.wanted}"]
 
-    # --- two nodes without one -------------------------------------------------------------
+    # --- --continue-without, for two nodes that have no witness ---------------------------
 
     def continue_without(self, host):
-        """An administrator who is right about the death of the peer, and knows nothing else."""
+        """Run --continue-without on `host`, but only if its peer is really dead."""
         if not host.up or host.frozen or host.core.known_writer() is not None:
             return
         ledger = host.core.ledger
@@ -136,7 +136,7 @@ class Witnesses:
             self._stored_alone.add((entry.key, entry.stamp))
 
     def is_outdated(self, host, peer):
-        """As mdcluster.members.survivor finds it on the members."""
+        """Whether the members show that `host` has missed commits (see `members/survivor.py`)."""
         ledger = host.core.ledger
         if any(e.stamp.term < self.marks.get(peer, 0) for e in ledger.entries.values()):
             return True
@@ -144,5 +144,5 @@ class Witnesses:
         return any(entry.stamp > ledger.stamp(entry.key) for entry in found)
 
     def stored_by_survivor(self, entry):
-        """One copy commits an entry only if it was stored while the waiver was in force."""
+        """Whether a node stored the entry under --continue-without, when one copy is a quorum."""
         return (entry.key, entry.stamp) in self._stored_alone

@@ -1,4 +1,4 @@
-"""Seeds whose hosts need a witness for a quorum, or an administrator's --continue-without."""
+"""Simulated runs in which the quorum depends on a witness or on --continue-without."""
 
 from dataclasses import replace
 from functools import partial
@@ -8,7 +8,7 @@ from tests.sim.faults import SECOND_US
 from tests.sim.swarm import random_mix
 
 SHARE = 8
-"""One ordinary seed in so many is such a world."""
+"""Seeds divisible by this number use a witness or --continue-without."""
 FAULTS = ("slow", "hangs", "lost", "one_side", "torn", "changes")
 LOAD_MIN = {
     "elections": 2.0,
@@ -30,7 +30,7 @@ def with_witness(run, last_man_standing=False, kind="disk"):
 
 
 def witness_mix(seed):
-    """The faults of the ordinary seed, more of them against hosts, and those of the witness."""
+    """Extend the seed's normal configuration with more host faults and with witness faults."""
     rng, mix = Random(seed * 69_069 + 3), random_mix(seed)
     faults = [kind for kind in mix.faults if kind != "lost_state"][:4]
     faults += rng.sample(("crash", "power", "isolate", "partition", "freeze"), 2)
@@ -82,7 +82,7 @@ class WitnessFaults:
         storage.slow_us = self.rng.choice((20_000, 100_000, 600_000))
 
     def hangs(self, storage):
-        """A path failover: accesses complete, long after the lease."""
+        """Delay accesses until long after the lease has ended, as a path failover does."""
         until_us = self.world.now_us + self.rng.randrange(500_000, 4 * SECOND_US)
         for host in self._some_hosts():
             storage.hangs_until_us[host.index] = until_us
@@ -97,17 +97,17 @@ class WitnessFaults:
         storage.tears = self.rng.choice((0.05, 0.3))
 
     def changes(self, storage):
-        """Replaced, removed, weighted anew or taken back, and not always on every host."""
+        """Replace, remove, reweight or restore the witness, sometimes on only a few hosts."""
         witnesses = self.world.witnesses
         new = witnesses.new(self.rng.random() < 0.5)
         wanted = self.rng.choice((new, None, replace(new, id=storage.id)))
         witnesses.configure(wanted, self._some_hosts() if self.rng.random() < 0.2 else None)
 
     def lost_state(self, _):
-        """Only where the others can do without the host."""
+        """Erase a host's state directory, but only if the others keep a quorum without it."""
         entries = {h: h.store.entries.get("cluster") for h in self.world.hosts if h.boots}
         if not all(e and e.state.witness and e.state.witness.votes for e in entries.values()):
             return
-        # A readmitted host that has not yet heard of its vote cannot campaign.
+        # A readmitted host cannot campaign until it has stored the commit that gives it a vote.
         if all(h.spectator or e.state.voter(h.node) for h, e in entries.items()):
             self.run.faults.lost_state()

@@ -1,4 +1,4 @@
-"""A run in words, one line per event: time, host, what (for `make sim REPLAY=seed`)."""
+"""The replay log that `make sim REPLAY=seed` prints: one line per event, with time and host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ QUIET = (Beat, BeatAck)
 
 
 def brief(value: object) -> str:
-    """A value in few words."""
+    """Format a value compactly for the replay log."""
     if isinstance(value, Stamp):
         return f"{value.term}.{value.seq}"
     if isinstance(value, Life):
@@ -48,7 +48,7 @@ def _array(state: ArrayState) -> str:
 
 
 class Words:
-    """Writes lines; heartbeats and ticks only if `everything`."""
+    """Writes the replay log. `everything` adds heartbeats, ticks and `PersistEntry` effects."""
 
     def __init__(self, out: TextIO, *, everything: bool = False) -> None:
         self.out = out

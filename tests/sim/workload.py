@@ -1,8 +1,8 @@
-"""Applications that write and read, and administrators that propose changes and insist.
+"""The simulated workload: applications that read and write, and administrators who run commands.
 
-Each block of an array belongs to one host, which has at most one write of it outstanding;
-every host reads every block. A proposal is asked again, with the same id, at any node, until
-it is answered for good.
+Each block is written by only one host, which has at most one write to it outstanding. Every host
+reads every block. A command is retried with the same proposal ID, on random nodes, until it is done
+or refused.
 """
 
 from __future__ import annotations
@@ -61,17 +61,17 @@ DATA_OFFSET_SECTORS = 8192
 INSIST_US = 1_500_000
 ARRAYS = 3
 BLOCKS_MIN = 6
-"""Of an array, however small administrators make it."""
+"""The smallest size to which administrators shrink an array."""
 RAID10_SHAPES = ((4, 2, 1), (4, 2, 2), (3, 2, 1), (5, 2, 2), (4, 3, 1), (2, 2, 2))
-"""Disks, copies, and blocks per chunk."""
+"""The simulated raid10 geometries, as (disks, copies, blocks per chunk)."""
 DRY_RUN = "dry-"
 DRY_RUNS = 0.5
-"""How many administrators ask first what a change would do, where they do that."""
+"""The probability that a dry run precedes a command, if the seed enables dry runs."""
 
 
 @dataclass(slots=True)
 class Wish:
-    """A proposal of an administrator."""
+    """An administrator's command, and the latest answer to it."""
 
     proposal: str
     change: Change
@@ -79,8 +79,8 @@ class Wish:
     answer: str = ""
     text: str = ""
     asked: int = 0
-    daemons: set = field(default_factory=set)  # that were asked
-    since: Stamp = ZERO  # the array's newest commit when it was first asked, or its release
+    daemons: set = field(default_factory=set)  # the daemons that have received this command
+    since: Stamp = ZERO  # for --release: the array's commit version when the command was issued
 
     @property
     def is_unknown(self):
@@ -97,22 +97,23 @@ class Workload:
         self.pause_us = 30_000
         self.io_until_us = 0
         self.arrays: list[ArrayId] = []
-        self.outstanding: dict[tuple[ArrayId, int], int] = {}  # -> host index
-        self.undefined: set[tuple[ArrayId, int]] = set()  # the last write there got an error
+        self.outstanding: dict[tuple[ArrayId, int], int] = {}  # by block: the writing host's index
+        self.undefined: set[tuple[ArrayId, int]] = set()  # blocks whose last write failed
         self.last_value = 0
         self.wishes: dict[str, Wish] = {}
         self.devices = 0
-        self.size_blocks = BLOCKS  # of new arrays; their members have room for BLOCKS
+        self.size_blocks = BLOCKS  # the size of new arrays, which can grow to `BLOCKS`
         self.paths: dict[DeviceId, str] = {}
         self.dry_runs = False
-        self.bitmap = True  # of new arrays
-        self.shut: set[ArrayId] = set()  # no write of an application reaches them
+        self.bitmap = True  # whether new arrays get a bitmap
+        self.shut: set[ArrayId] = set()  # read-only arrays, to which no host may issue a write
         self.were_committed: set[str] = set()
-        self.before_reopening: dict[ArrayId, set[str]] = {}  # proposals made until then
-        self.paused: set[ArrayId] = set()  # nothing is copied in them
-        self.taken_back: dict[ArrayId, Stamp] = {}  # the last release that an --adopt has ended
+        # By array: the proposals that were superseded when the array last became writable.
+        self.before_reopening: dict[ArrayId, set[str]] = {}
+        self.paused: set[ArrayId] = set()  # paused arrays, in which no sync may copy
+        self.taken_back: dict[ArrayId, Stamp] = {}  # the version of the last --release to be undone
 
-    # --- applications --------------------------------------------------------------------
+    # --- application I/O ------------------------------------------------------------------
 
     def start_io(self, host: Host) -> None:
         self.world.after_us(self.world.rng.randrange(1, self.pause_us), self._work, host)
@@ -165,7 +166,7 @@ class Workload:
                 for array in host.md.arrays.values():
                     array.clean_bits()
 
-    # --- administrators ------------------------------------------------------------------
+    # --- submitting commands and checking their answers -----------------------------------
 
     def wish(self, change: Change, *, force: bool = False, at: Host | None = None) -> str:
         proposal = f"wish-{len(self.wishes) + 1}"
@@ -207,7 +208,7 @@ class Workload:
             return
         refused = effect.state == "refused" and reason_of(effect.text).code != Code.NO_WRITER
         refused = refused and not self.world.check.is_released(getattr(wish.change, "array", ""))
-        late = effect.proposal in self.world.check.refused_in  # to another who asked, on its way
+        late = effect.proposal in self.world.check.refused_in  # an earlier refusal may arrive late
         if effect.proposal in self.world.check.settled and refused and not late:
             self.world.check.fail(f"(3) {effect.proposal} was done, now it is refused")
         if effect.state == "done" and not wish.settled:
@@ -228,7 +229,7 @@ class Workload:
             self.world.load["wishes_refused"] += 1
 
     def committed(self, entry: Entry, before: Entry | None) -> None:
-        """Count commands and their circumstances. Without an owner, --readonly ends."""
+        """Check and count a committed command, and note when an array stops being read-only."""
         state, load = entry.state, self.world.load
         if isinstance(state, ArrayState) and state.exclusive and not as_reported(state).active:
             self._reopened(state.uuid, self.wishes)
@@ -237,7 +238,7 @@ class Workload:
             return
         if wish.answer == "refused" and not wish.is_unknown and len(wish.daemons) == 1:
             self.world.check.fail(f"(3) {wish.proposal} was refused, and is now committed")
-        if _opens(wish.change):  # commits count, in whatever order they are asked and answered
+        if _opens(wish.change):  # the order of commits decides, not that of requests or answers
             self._reopened(wish.change.array, self.were_committed)
         self.were_committed.add(wish.proposal)
         verb = type(wish.change).__name__
@@ -259,7 +260,7 @@ class Workload:
         self.before_reopening.setdefault(uuid, set()).update(overtaken)
 
     def _still_holds(self, wish: Wish, ends: Callable[[Change], bool]) -> bool:
-        """Unless somebody has asked for the opposite since, or it may still be done."""
+        """Whether `wish` turned its mode on, and no later or pending command `ends` that mode."""
         assert isinstance(wish.change, SetReadonly | SetPaused)
         array, after = wish.change.array, False
         if ends is _opens and wish.proposal in self.before_reopening.get(array, ()):
@@ -272,7 +273,7 @@ class Workload:
         return wish.change.on
 
     def _advised(self, effect: Answer) -> None:
-        """Of a dry run: it ends in a plan or a refusal, and stands in no commit."""
+        """Check that a dry run ends with a plan or a refusal, and is never committed."""
         if effect.state == "waiting":
             return
         self.world.load["dry_runs"] += 1
@@ -283,7 +284,7 @@ class Workload:
             if any(effect.proposal in entry.recent for entry in entries):
                 self.world.check.fail(f"(3) the dry run {effect.proposal} was committed")
 
-    # --- what they wish --------------------------------------------------------------------
+    # --- the administrators' commands -----------------------------------------------------
 
     def new_member(self, path: str, role: int = -1) -> NewMember:
         self.devices += 1
@@ -330,7 +331,7 @@ class Workload:
         return uuid
 
     def create_another(self) -> None:
-        """A new array has most to copy, and most to lose if that is disturbed."""
+        """Create another array, so that faults also hit its initial resync."""
         if len(self.arrays) < ARRAYS:
             self.world.load["admin_create"] += 1
             rng = self.world.rng
@@ -339,7 +340,7 @@ class Workload:
             )
 
     def array(self) -> ArrayState | None:
-        """Any array that has been applied somewhere."""
+        """Return the state of a random array that is committed and not released, if any is."""
         known = (self.world.array(uuid) for uuid in self.arrays)
         states = [s for s in known if s is not None and not s.released]
         return self.world.rng.choice(states) if states else None
@@ -368,12 +369,12 @@ class Workload:
             self.wish(ReAddMember(state.uuid, member.device, self.paths.get(member.device, "")))
 
     def replace_soon(self) -> None:
-        """With a spare for it, as administrators do."""
+        """Add a spare, and run --replace shortly afterwards."""
         self.add_member()
         self.world.after_us(self.world.rng.randrange(100_000, 300_000), self.replace_member)
 
     def replace_member(self) -> None:
-        """By any spare, or by one that may be none."""
+        """Replace a member with any spare, or with a named device that may not be a spare."""
         state = self.array()
         if state is not None and state.in_sync:
             rng = self.world.rng
@@ -382,7 +383,7 @@ class Workload:
             self.wish(ReplaceMember(state.uuid, rng.choice(state.in_sync).device, by))
 
     def add_member(self) -> None:
-        """A disk no array uses, or a fresh one."""
+        """Add a former member's disk or, if there is none, a new disk."""
         state = self.array()
         if state is None or len(state.members) >= max(6, state.raid_disks + 3):
             return
@@ -398,7 +399,7 @@ class Workload:
         self.wish(AddMember(state.uuid, self.new_member(disk.path)), force=True)
 
     def come_back(self) -> None:
-        """A member fails, is perhaps removed, and added again."""
+        """Fail a member, perhaps remove it, and then re-add it."""
         rng = self.world.rng
         self.fail_member()
         if rng.random() < 0.5:
@@ -406,14 +407,14 @@ class Workload:
         self.world.after_us(rng.randrange(100_000, 700_000), self.re_add_member)
 
     def erase(self) -> None:
-        """A member fails, is removed, and erased: in good time, or too early."""
+        """Fail, remove and erase a member. The random delays sometimes make the erase too early."""
         rng = self.world.rng
         self.fail_member()
         self.world.after_us(rng.randrange(100_000, 400_000), self.remove_member)
         self.world.after_us(rng.randrange(300_000, 900_000), self.erase_device)
 
     def erase_device(self) -> None:
-        """Any disk that shows a superblock: members, which must stay, and what was one."""
+        """Try to erase a random disk that has a superblock. For a member, this must be refused."""
         rng = self.world.rng
         shown = [d for d in self.world.disks.values() if d.device is not None and d.superblock]
         gone = [d for d in shown if not self._member(d)]
@@ -441,7 +442,7 @@ class Workload:
             self.wish(StartArray(state.uuid))
 
     def stop_or_start_on_node(self) -> None:
-        """Half of the time on the writer, which may be copying."""
+        """Stop or start an array on one node, which is often the writer and may be syncing."""
         state, rng = self.array(), self.world.rng
         hosts = [host for host in self.world.hosts if host.up and not host.spectator]
         if state is None or not hosts:
@@ -463,7 +464,7 @@ class Workload:
             blocks = 0 if state.writes_bitmap else (0, 1, 4, 8)[self.world.now_us % 4]
             self.wish(SetBitmap(state.uuid, not state.writes_bitmap, blocks * BLOCK_SECTORS))
 
-    # --- to stock md and back ----------------------------------------------------------------
+    # --- --release and --adopt ------------------------------------------------------------
 
     def release_or_adopt(self) -> None:
         uuid = self.world.rng.choice(self.arrays) if self.arrays else None
@@ -481,7 +482,7 @@ class Workload:
         self.world.after_us(self.world.rng.randrange(300_000, 2_000_000), self.adopt, uuid)
 
     def plain_disks(self, uuid: ArrayId) -> list[Disk]:
-        """What stock md assembles of this array: members that have not failed, of one age."""
+        """Return the released array's disks that mdadm would assemble: current and not failed."""
         disks = self.world.disks.values()
         found = [
             d for d in disks if d.plain and d.superblock is not None and d.superblock.key == uuid
@@ -494,9 +495,9 @@ class Workload:
         return [d for d in found if d.events == newest.events and d.device in good]
 
     def _is_overtaken(self, wish: Wish) -> bool:
-        """Whether "done" means a release that was already checked, and that an --adopt has ended.
+        """Whether this answer belongs to a --release that a later --adopt has already undone.
 
-        Several administrators can wait for one release, and the first to hear of it may adopt.
+        Several commands can wait for one release, and the first answer may lead to an adoption.
         """
         uuid = wish.change.array
         ended, newest = self.taken_back.get(uuid), self.world.check.newest_seen[uuid]
@@ -512,7 +513,7 @@ class Workload:
         self._use_natively(uuid)
 
     def _use_natively(self, uuid: ArrayId) -> None:
-        """Stock md on some host writes to it: the cluster must not notice, nor be noticed."""
+        """Keep writing to a released array as plain md would, until it is adopted again."""
         disks = self.plain_disks(uuid)
         if not disks or not all(disk.given_back for disk in disks):
             return
@@ -526,10 +527,10 @@ class Workload:
         self.world.after_us(self.world.rng.randrange(1, 500_000), self._use_natively, uuid)
 
     def adopt(self, uuid: ArrayId) -> None:
-        """Stopped under stock md, and all its active members named."""
+        """Stop using the array with plain md, and run --adopt with all its active members."""
         disks = self.plain_disks(uuid)
         if not disks or not all(disk.given_back for disk in disks):
-            return  # not told yet that it was given back, or asked for already
+            return  # --release has not reported success yet, or --adopt is already running
         for disk in disks:
             disk.given_back = False
         old, here = _array_of(disks[0]), {disk.device: disk for disk in disks}
@@ -543,7 +544,7 @@ class Workload:
         self.wish(AdoptArray(uuid, state, paths, events))
 
     def look(self) -> None:
-        """A check or a repair, or the end of one."""
+        """Start a check or a repair, or cancel the current one."""
         state = self.array()
         if state is None:
             return
@@ -556,7 +557,7 @@ class Workload:
             self.wish(BeginSync(state.uuid, kind))
 
     def be_still(self) -> None:
-        """Read-only, or paused, and the opposite."""
+        """Toggle the array's read-only mode or its paused mode."""
         state = self.array()
         if state is None:
             return
@@ -567,13 +568,13 @@ class Workload:
             self.wish(SetPaused(state.uuid, not state.paused_s, 1_700_000_000))
 
     def go_on(self) -> None:
-        """Maintenance is over: everything is as it was."""
+        """Undo --readonly and --pause, and restart arrays that no voter is allowed to run."""
         asked = [w.change for w in self.wishes.values() if not w.settled]
         for uuid in self.arrays:
             state = self.world.array(uuid)
             nodes = [host.node for host in self.world.hosts if not host.spectator]
             orphan = state is not None and state.active and not any(map(state.is_started_on, nodes))
-            if orphan and StartArray(uuid) not in asked:  # its nodes have left the cluster
+            if orphan and StartArray(uuid) not in asked:  # the array's nodes are no longer voters
                 self.wish(StartArray(uuid))
             for change in (SetReadonly(uuid, on=False), SetPaused(uuid, on=False)):
                 wanted = state is not None and (
@@ -583,34 +584,34 @@ class Workload:
                     self.wish(change)
 
     def raid_disks(self) -> None:
-        """More roles, or fewer."""
+        """Change the array's number of RAID devices."""
         state = self.array()
         if state is not None:
             self.world.load["admin_raid_disks"] += 1
             count = self.world.rng.randint(max(len(state.in_sync) - 1, 1), 4)
-            count += count == state.raid_disks < 4  # the same number would change nothing
+            count += count == state.raid_disks < 4  # avoid a command that changes nothing
             self.wish(SetRaidDisks(state.uuid, count), force=True)
 
     def size(self) -> None:
-        """More of each member, as far as they have it, or less."""
+        """Grow or shrink the array, within the capacity of its members."""
         state = self.array()
         if state is not None:
             self.world.load["admin_size"] += 1
             blocks = self.world.rng.randint(BLOCKS_MIN, BLOCKS)
             sectors = layout_of(state).component_sectors
             if sectors(blocks) <= state.size_sectors < sectors(BLOCKS):
-                blocks = BLOCKS  # arrays begin at their largest, so growth would be rare
+                blocks = BLOCKS  # most arrays start at full size, so prefer growth when possible
             self.wish(SetSize(state.uuid, sectors(blocks)))
 
     def transfer(self, at: Host | None = None) -> None:
-        """To anybody; asked for at a host, for one that is to happen at once."""
+        """Transfer the writer role to a random voter other than `at`, which gets the command."""
         self.world.load["admin_transfer"] += 1
         able = [h for h in self.world.hosts if h.up and not h.spectator and h is not at]
         if able:
             self.wish(HandOver(self.world.rng.choice(able).node), at=at)
 
     def admit_again(self) -> None:
-        """Voters whose line is served by a node that is not the one bound to it."""
+        """Readmit the hosts that have a new node ID because they lost their state directory."""
         cluster = self.world.check.newest_cluster()
         for host in self.world.hosts:
             voter = cluster.named(host.name) if cluster is not None else None
@@ -622,9 +623,9 @@ class Workload:
                 self.wish(BindVoter(host.name, host.node, replace=True))
 
     def vouch_for_the_dead(self) -> None:
-        """An administrator has looked: whoever is down now, and only they, is dead.
+        """Run --fence-ack for every host that is really dead now.
 
-        The word comes late: by then the node may have started again, and be heard or not.
+        The command may be delayed, so the host may have rebooted by the time it arrives.
         """
         for host in self.world.hosts:
             if host.md_up or not host.boots or host.life in self.world.acked_by_hand:
@@ -640,27 +641,26 @@ class Workload:
         owner = self.world.lives[life]
         apart = any(not host.knows(owner.name) for host in (*self.world.hosts, owner) if host.up)
         if owner.md_up and (owner.frozen or apart or self.world.network.cut):
-            return  # said now it would be a lie: the node lives again, and is silent
+            return  # the host has rebooted but is unreachable, so --fence-ack would be false
         for other in self.world.hosts:
             if other.up and not other.frozen:
                 other.deliver(FenceAcked(life.node))
 
 
 def _opens(change: Change) -> bool:
-    """Whether it may end that the array is read-only."""
+    """Whether the change can end an array's read-only mode."""
     return isinstance(change, StopArray | ReleaseArray | AdoptArray) or (
         isinstance(change, SetReadonly) and not change.on
     )
 
 
 def _resumes(change: Change) -> bool:
-    """Whether it may end that the array is paused."""
+    """Whether the change can end an array's paused mode."""
     return isinstance(change, ReleaseArray | AdoptArray) or (
         isinstance(change, SetPaused) and not change.on
     )
 
 
 def _array_of(disk: Disk) -> ArrayState:
-    """What its superblock says."""
     assert disk.superblock is not None and isinstance(disk.superblock.state, ArrayState)
     return disk.superblock.state

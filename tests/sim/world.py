@@ -1,4 +1,4 @@
-"""One seeded world: a heap of (time, seq, call), one random generator, all models, all checks."""
+"""The simulated world: its event queue, random generator, models and checkers."""
 
 from __future__ import annotations
 
@@ -49,12 +49,12 @@ SIM_TIMING = short(
     hold_deadline_ms=1600,
     checkpoint_ms=300,
 )
-"""Timings and deadlines short enough to be met within a short run."""
+"""Timeouts and deadlines that are short enough to expire within a simulated run."""
 
 WATCHDOG_TIMING = replace(
     SIM_TIMING, watchdog_ms=2000, device_timeout_ms=1500, write_deadline_ms=1400
 )
-"""Hosts have watchdogs, and a silent one is fenced by time alone."""
+"""Timings for hosts with watchdogs: a silent host counts as fenced once its reset is certain."""
 
 
 STAGES: tuple[type, ...] = (
@@ -72,29 +72,29 @@ STAGES: tuple[type, ...] = (
     LimitSync,
     StopSync,
 )
-"""Moments of a change or a pass at which something may be made to happen."""
+"""The effects that mark the steps of a change or sync. The "stage" fault strikes just after one."""
 
 
 @dataclass(slots=True)
 class Quirks:
-    """What the kernels, and the policies, of this world are like."""
+    """The kernel behaviour and the cluster policies of one simulated run."""
 
     local_fault: str = "fail"
-    re_add_delay_ms: int | None = None  # None: no automatic re-add
-    copies_short: float = 0.0  # how many steps of a pass are cut short
-    sweep_us: int = 300_000  # pause between two sweeps of clean bits
-    keeps_needed: bool = False  # md keeps NEEDED bits until it copies them itself
-    kernel_md: bool = False  # md recovers first, and takes no position with a bitmap
-    chunk_blocks: int = 1  # of the bitmap
+    re_add_delay_ms: int | None = None  # None disables automatic re-adds
+    copies_short: float = 0.0  # the probability that a sync step copies less than it should
+    sweep_us: int = 300_000  # the interval at which md clears bitmap bits of finished writes
+    keeps_needed: bool = False  # md keeps a NEEDED bit until this host has copied the chunk
+    kernel_md: bool = False  # md behaves like the kernel's, as described in `mdmodel.py`
+    chunk_blocks: int = 1  # the size of a bitmap chunk
     block_bytes: int = 512  # the logical block size that md gives every array
     window_max_blocks: int = 32
-    serial_holds: bool = False  # two hosts must never move holds at once (kernels before 6.7)
-    jams: bool = False  # a failure while a hold is moved keeps md from all else (their raid10)
-    stalls: bool = False  # a failure keeps who stops a sync from all else (any raid10)
-    outlives: bool = False  # md, and lives, outlive their daemons
-    fence_agent: bool = False  # a silent host is powered off; else one waits for an end
-    stable_after_us: int = 0  # how long after a death all reads must be stable; 0: not checked
-    seems_idle: bool = False  # no write is counted, so windows grow and slide under any load
+    serial_holds: bool = False  # hosts must move suspended ranges in turn (Linux before 6.7)
+    jams: bool = False  # a failed write blocks md while a suspended range moves (raid10 before 6.7)
+    stalls: bool = False  # a failed write blocks md while it stops a sync (raid10, any kernel)
+    outlives: bool = False  # arrays keep running, in the same incarnation, after their daemon exits
+    fence_agent: bool = False  # a fence agent powers off silent hosts
+    stable_after_us: int = 0  # reads must be stable this long after a host dies; 0 means unchecked
+    seems_idle: bool = False  # hosts report no writes, so sync windows grow and slide under load
 
     @property
     def write_count(self) -> int | None:
@@ -102,12 +102,12 @@ class Quirks:
 
     @property
     def embedded(self) -> bool:
-        """Whether md is the embedded driver: it has none of a kernel's ways with failed writes."""
+        """Whether md behaves like the embedded driver, because no kernel quirk is enabled."""
         return not (self.kernel_md or self.outlives or self.jams or self.stalls)
 
 
 class World:
-    """Everything there is. `core_factory` makes the core of a host when it boots."""
+    """The hosts, disks, network and true time of a run. `core_factory` builds a daemon's core."""
 
     def __init__(
         self,
@@ -133,9 +133,9 @@ class World:
         self.lives: dict[Life, Host] = {}
         self.dead_at_us: dict[Life, int] = {}
         self.fence_by_hand = False
-        self.reservations = None  # of sites.py, where they fence
-        self.must_stay_up = False  # no fault of this world justifies fencing a running host
-        self.fence_slow_us = 0  # how long the providers take, at least
+        self.reservations = None  # a `site_worlds.Reservations` if SCSI reservations fence hosts
+        self.must_stay_up = False  # if set, fencing a running host is a violation
+        self.fence_slow_us = 0  # extra delay before a fence provider answers
         self.acked_by_hand: set[Life] = set()
         self.make_core = core_factory
         self.make_shell: Callable[[Host], ArrayShell] = ArrayShell
@@ -144,11 +144,9 @@ class World:
         self.workload = Workload(self)
         self.witnesses = Witnesses(self)
         self.assembler = Assembler(self)
-        self.trouble = False  # faults and administrators are at work
+        self.trouble = False  # True during the phase that injects faults and commands
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._seq = 0
-
-    # --- making it -----------------------------------------------------------------------
 
     def add_host(self, name: str, *, spectator: bool = False) -> Host:
         host = Host(self, len(self.hosts), name, spectator=spectator)
@@ -165,7 +163,7 @@ class World:
         host.lines = lines
         host.lines_digest = ",".join(f"{x.name}/{x.priority}/{x.spectator}" for x in lines)
 
-    # --- time ----------------------------------------------------------------------------
+    # --- the event queue ------------------------------------------------------------------
 
     def at_us(self, at_us: int, call: Callable[..., None], *args: Any) -> None:
         self._seq += 1
@@ -176,7 +174,7 @@ class World:
         heapq.heappush(self._heap, (self.now_us + delay_us, self._seq, call, args))
 
     def run_until(self, until_us: int, done: Callable[[], bool] | None = None) -> bool:
-        """Let time pass; stops early, returning True, when `done` says so (asked now and then)."""
+        """Run events until `until_us`. Return True early if `done`, polled every 50 ms, is true."""
         heap, pop = self._heap, heapq.heappop
         ask_us = self.now_us
         while heap and heap[0][0] <= until_us:
@@ -191,29 +189,29 @@ class World:
         return False
 
     def write_delay_us(self) -> int:
-        """How long a disk takes for a write; one in eight is slow."""
+        """Draw the latency of a disk write. One write in eight is slow."""
         draw = self.rng.random()
         return 50 + int(draw * 1000) if draw < 0.875 else int((draw - 0.87) * 300_000)
 
-    # --- truth ---------------------------------------------------------------------------
+    # --- the true state of the world ------------------------------------------------------
 
     def disk_of(self, device: DeviceId) -> Disk | None:
         return next((d for d in self.disks.values() if d.device == device), None)
 
     def in_use(self, disk: Disk) -> bool:
-        """Whether the newest state of any array has this disk as a member, even a faulty one."""
+        """Whether the disk is a member, even a faulty one, in the newest state of any array."""
         return any(state.member(disk.device) for state in self.check.newest_arrays())
 
     def dead(self, life: Life) -> bool:
-        """By wall truth: stopped, and nothing it sent can still land."""
+        """Whether the incarnation has really ended, so that none of its writes can still land."""
         return life in self.dead_at_us
 
     def fenced(self, life: Life) -> bool:
-        """What the fencing providers can tell."""
+        """Whether a fence provider could confirm that the incarnation is dead."""
         if not self.dead(life):
             return False
         owner = self.lives[life]
-        restarted = owner.up and owner.life != life  # the new process has the old one's lock
+        restarted = owner.up and owner.life != life  # a restart proves that the old process ended
         return restarted or not self.fence_by_hand or life in self.acked_by_hand
 
     def locked_out(self, life: Life, disks: list[Disk | None]) -> bool:
@@ -222,17 +220,17 @@ class World:
     def array(self, uuid: str) -> ArrayState | None:
         return self.check.newest_array(uuid)
 
-    # --- observation ---------------------------------------------------------------------
+    # --- hooks that hosts call, for statistics and the replay log -------------------------
 
     def stepping(self, host: Host, event: Event) -> None:
-        """A core is about to see an event."""
+        """Observe an event just before the host's core handles it."""
         if type(event) is PeerUp:
             self.witnesses.connected(host, event.life.node)
         if self.words is not None:
             self.words.event(self, host, event)
 
     def saw(self, host: Host, effect: Effect) -> None:
-        """A host carries out an effect."""
+        """Count and log an effect that a host runs, and trigger a fault that waits for it."""
         self.load[type(effect).__name__] += 1
         if self.at_stage is not None and type(effect) in self.at_stage[0]:
             call, self.at_stage = self.at_stage[1], None
@@ -249,6 +247,6 @@ class World:
             self.words.effect(self, host, effect)
 
     def say(self, host: Host | None, *what: object) -> None:
-        """A fault, or an action of the workload, in words."""
+        """Add a line about a fault or a command to the replay log."""
         if self.words is not None:
             self.words.line(self, host, " ".join(str(one) for one in what))
