@@ -45,6 +45,28 @@ def digest(root, *places):
 
 
 @cache
+def imports(root, file):
+    """Return the files below `tests/` that `file` imports."""
+    modules = set()
+    for node in ast.walk(ast.parse((root / file).read_bytes())):
+        if isinstance(node, ast.ImportFrom):
+            modules |= {node.module or "", *(f"{node.module}.{one.name}" for one in node.names)}
+    files = (f"{name.replace('.', '/')}.py" for name in modules if name.startswith("tests."))
+    return {one for one in files if (root / one).exists()}
+
+
+@cache
+def with_imports(root, *places):
+    """Return `places`, and every test file that they import, directly or not."""
+    inside = (path.relative_to(root) for place in places for path in (root / place).rglob("*.py"))
+    found, new = set(), {*map(str, inside), *(one for one in places if (root / one).is_file())}
+    while new:
+        found |= new
+        new = {other for one in new for other in imports(root, one)} - found
+    return sorted({*places, *found})
+
+
+@cache
 def recipes_digest(root):
     pages = sorted([*root.glob("README.md"), *root.glob("docs/*/*.md")])
     blocks = (re.findall(r"(?ms)^```\w+\n.*?^```", page.read_text()) for page in pages)
@@ -61,7 +83,8 @@ class Results:
 
     def _code(self, item):
         file = str(item.path.relative_to(self._root))
-        tests = [digest(self._root, file), digest(self._root, *HELPERS)]
+        tests = [digest(self._root, *with_imports(self._root, *of)) for of in ([file], HELPERS)]
+        tests.append(digest(self._root, "tests/vm/conftest.py"))
         if re.search(r"\b(recipes|installed)\b", item.path.read_text()):
             tests.append(recipes_digest(self._root))
         return {"product": digest(self._root, *PRODUCT), "tests": tests}

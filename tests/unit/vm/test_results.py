@@ -74,6 +74,16 @@ def test_a_result_stands_until_the_product_or_the_test_changes(run, tmp_path):
     assert run() == ("abc", 0)
 
 
+def test_a_change_of_an_imported_test_helper_outdates_a_result(run, tmp_path):
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests/near.py").write_text("from tests import far\n")
+    (tmp_path / "tests/far.py").write_text("")
+    (tmp_path / "test_lab.py").write_text(f"{TESTS}\ndef unused():\n    from tests.near import x\n")
+    assert [run()[0], run()[0]] == ["abc", ""]
+    (tmp_path / "tests/far.py").write_text("LIMIT = 2\n")
+    assert run()[0] == "abc"
+
+
 def test_every_file_has_one_area_and_every_area_its_core_test():
     files = [f"test_{file}.py" for area in AREAS.values() for file in area.files.split()]
     assert sorted(files) == sorted(path.name for path in (ROOT / "tests/vm").glob("test_*.py"))
