@@ -4,6 +4,7 @@ import asyncio
 import os
 import random
 import time
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -62,14 +63,8 @@ def _resync_mib_s(writer: Daemon, began: int) -> float:
     at_s = {}
     for line in writer.lines[began:]:
         if line["event"] in ("sync_started", "sync_finished"):
-            at_s[line["event"]] = _seconds(str(line["time"]))
+            at_s[line["event"]] = datetime.fromisoformat(str(line["time"])).timestamp()
     return RESYNC_MIB / (at_s["sync_finished"] - at_s["sync_started"])
-
-
-def _seconds(stamp: str) -> float:
-    """Convert a timestamp such as ...T12:34:56.789Z to seconds since midnight."""
-    hours, minutes, seconds = stamp.partition("T")[2].rstrip("Z").split(":")
-    return 3600 * int(hours) + 60 * int(minutes) + float(seconds)
 
 
 def _mib_s(command: list[str], fsync: Path | None = None) -> float:

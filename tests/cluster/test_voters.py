@@ -11,6 +11,8 @@ from tests.cluster.harness import free_ports
 from tests.cluster.proof import ProofCluster
 from tests.cluster.test_still import writes
 
+pytestmark = pytest.mark.cluster
+
 
 def test_a_node_is_added_and_removed_while_an_array_runs(tmp_path: Path) -> None:
     """The removed node stops the array and leaves cleanly, so it needs no fencing."""

@@ -15,6 +15,7 @@ from tests.sim.mdmodel import MdArray, Sync
 from tests.sim.network import Weather
 from tests.sim.overtaking import Overtaking
 from tests.sim.planted import Planted, planted
+from tests.sim.run import one as run_as_make_sim
 from tests.sim.scenes import _both_ways, _others, _writer, mix_of
 from tests.sim.shell import ArrayShell
 from tests.sim.swarm import run_seed
@@ -299,4 +300,4 @@ def test_violation_returns_only_without_its_fix(name):
     ],
 )
 def test_seed_settles(seed):
-    assert run_seed(seed, node_core, None)[1] == ""
+    assert run_as_make_sim(seed).violation == ""

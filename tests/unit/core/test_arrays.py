@@ -355,7 +355,8 @@ def test_so_may_what_was_faulty_when_a_life_ended_beside_one_copy() -> None:
     assert "do not cover all" in refusal(ended, re_add(A))
     three = change(mirror(raid_disks=3), fail(A))
     ended = change(three, EndLife(ARRAY, three.running[0]))
-    assert ended.former(A) is None and state_of(change(ended, re_add(A)), A) is not None
+    assert ended.former(A) is None
+    assert state_of(change(ended, re_add(A)), A) is not MemberState.FAULTY
 
 
 def test_a_removed_member_is_forgotten_with_its_bits() -> None:

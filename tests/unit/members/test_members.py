@@ -265,7 +265,7 @@ async def test_one_missing_member_fails_alone(host: Host, pair: tuple[str, str])
     written, failed = await host.members.write_superblocks(entry(state, 4))
     assert written == (kit.device(0),)
     assert [device for device, _ in failed] == [kit.device(1)]
-    assert "b" in failed[0][1]
+    assert str(pair[1]) in failed[0][1]
 
 
 async def test_an_exchanged_device_is_never_written(
@@ -838,7 +838,7 @@ async def test_a_probe_changes_no_byte(tmp_path: Path, host: Host, pair: tuple[s
     assert await other.members.probe(state, kit.device(0)) == ""
     assert block(pair[0], 0, kit.SIZE_BYTES) == before
     os.unlink(pair[1])
-    assert "b" in await host.members.probe(state, kit.device(1))
+    assert str(pair[1]) in await host.members.probe(state, kit.device(1))
     assert "found on this node" in await host.members.probe(state, kit.device(7))
 
 

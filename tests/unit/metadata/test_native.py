@@ -32,9 +32,8 @@ def test_an_array_that_was_stopped_is_clean(tmp_path: Path) -> None:
 def test_a_bit_that_is_set_says_so(tmp_path: Path, bits: bytes) -> None:
     array = plain.plain_array(tmp_path)
     one = array.superblocks[0]
-    covered_bytes = -(-one.size_sectors // 128 // 8)
     plain.write_bitmap(array.paths[0], one, bits)
-    assert beside(array.paths[0], one).dirty is (len(bits) <= covered_bytes)
+    assert beside(array.paths[0], one).dirty
 
 
 def test_bits_behind_the_end_do_not_count(tmp_path: Path) -> None:

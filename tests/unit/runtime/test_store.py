@@ -308,7 +308,10 @@ def test_a_failed_compaction_is_no_failed_append(
     store = Store.open(tmp_path, fresh=True)
     store.append([promise(1)])
 
+    attempts = []
+
     def no_space(path: str, *args: object) -> None:
+        attempts.append(path)
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as patched:
@@ -316,6 +319,7 @@ def test_a_failed_compaction_is_no_failed_append(
         for term in range(2, 8):
             store.append([promise(term)])
     store.close()
+    assert attempts
     assert reopened(tmp_path).memory.promise == Promise(7, None)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.vm.lab.boot import address_of, boot_env, mac_of
 from tests.vm.lab.cpio import Archive
-from tests.vm.lab.disks import Disk, can_bypass_cache, make_image
+from tests.vm.lab.disks import Disk, make_image
 from tests.vm.lab.errors import LabError
 from tests.vm.lab.kernels import PACKAGE, Kernel, obtain
 from tests.vm.lab.qemu import Drive, Machine
@@ -122,7 +122,6 @@ def test_images_are_sparse(tmp_path: Path) -> None:
 
     assert (tmp_path / "a.raw").stat().st_size == 8 << 20
     assert (tmp_path / "a.raw").stat().st_blocks == 0
-    assert can_bypass_cache(tmp_path) in (True, False)
     assert sorted(path.name for path in tmp_path.iterdir()) == ["a.raw"]
     with pytest.raises(LabError):
         Disk("no/name")

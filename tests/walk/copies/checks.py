@@ -48,7 +48,7 @@ def check_reads(rig, node, blocks=range(BLOCKS)):
             # Retry, because the node may not yet have applied the end of a recovery.
             rig.until(
                 f"block {block} is on {sorted(holders[block])}, but {node} cannot read it",
-                lambda block=block: (block, None) not in rig.read(node, [block]),
+                lambda block=block: any(found is not None for _, found in rig.read(node, [block])),
                 NOTICE_S,
             )
     rig.report.count("checks of reads")
