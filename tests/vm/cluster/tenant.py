@@ -144,7 +144,10 @@ class Tenant(Hosts):
         self.until(lambda: self.daemon_property("MainPID") == "0", "the daemon has stopped")
 
     def until_fenced(self):
-        return self.until(lambda: self.detail().running == ("node1",), "node2 is fenced", LIMIT_S)
+        def is_fenced():
+            return self.detail(via="node1").running == ("node1",)
+
+        return self.until(is_fenced, "node2 is fenced", LIMIT_S)
 
     def cpu_share(self, when):
         """The part of the host's only CPU that an ordinary program gets."""
