@@ -22,10 +22,13 @@ from mdcluster.members.ownership import Ownership
 from mdcluster.members.registry import Registry
 from mdcluster.metadata.errors import MetadataError
 from mdcluster.requests.evidence import Probe
+from mdcluster.runtime._poll_budget import PollBudget
 from mdcluster.runtime.evidence import Evidence
 from mdcluster.workers import AccessLateError, Workers
 
 POLL_S: Final = 1.0
+_SLOWEST_POLL: Final = 10
+"""A host that is slow to run the poll may stretch `POLL_S` by up to this factor."""
 ARRAYS_PER_POLL: Final = 16
 BATCH_MS: Final = 250
 _BATCH_KEY: Final = "ownership poll"
@@ -85,8 +88,10 @@ class OwnershipWatch:
     async def poll(self) -> None:
         """Check the arrays in rotation until cancelled. Arrays with problems are in every poll."""
         due: list[ArrayId] = []
+        budget = PollBudget()
         while True:
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(budget.period_s(POLL_S, _SLOWEST_POLL * POLL_S))
+            budget = PollBudget()
             arrays = dict.fromkeys((*self._driver.arrays(), *self._as_writer()))
             due = due or list(arrays)
             batch, due = due[:ARRAYS_PER_POLL], due[ARRAYS_PER_POLL:]

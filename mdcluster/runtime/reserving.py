@@ -11,15 +11,14 @@ from mdcluster.errors import MdclusterError
 from mdcluster.fence.registrations import Registrations
 from mdcluster.members.look import Look
 from mdcluster.members.registry import Registry
+from mdcluster.runtime._poll_budget import PollBudget
 
 log = logging.getLogger(__name__)
 
 POLL_S = 1.0
 PACE_S = 0.05
 """The polling period is at least this long per member, to limit the load with many members."""
-_CPU_SHARE = 0.08
-"""The share of a CPU that polling may take. It is limited because it runs at real-time priority."""
-_POLL_MAX_S = 10.0
+_POLL_MAX_S = 30.0
 
 
 class Reserving:
@@ -68,12 +67,11 @@ class Reserving:
             mine, reserved = set(in_use()), set(wanted())
             devices = sorted(mine | reserved)
             self.problems = {d: why for d, why in self.problems.items() if d in devices}
-            began_s, cpu_s = time.monotonic(), time.process_time()
+            began_s, budget = time.monotonic(), PollBudget()
             await asyncio.gather(
                 *(self._keep(d, d in mine, users(d) if d in reserved else None) for d in devices),
             )
-            affordable_s = min((time.process_time() - cpu_s) / _CPU_SHARE, _POLL_MAX_S)
-            period_s = max(POLL_S, PACE_S * len(devices), affordable_s)
+            period_s = budget.period_s(max(POLL_S, PACE_S * len(devices)), _POLL_MAX_S)
             await asyncio.sleep(began_s + period_s - time.monotonic())
 
     async def _keep(self, device: DeviceId, mine: bool, users: Collection[NodeId] | None) -> None:

@@ -30,6 +30,8 @@ LIMITED_WINDOW_MS = 250
 """Approximate duration of a window under a speed limit. Larger windows gain no speed."""
 BUSY_PAUSE_FACTOR = 4
 """While applications write, a background sync pauses for this multiple of a window's duration."""
+_CPU_PAUSE_FACTOR = 19
+"""While other programs need the CPU, a check or repair runs a twentieth of the time."""
 PAUSE_MAX_MS = 5_000
 
 
@@ -170,9 +172,8 @@ class Pace:
         due_ms = since_ms + pace_ms(sectors, self.limits.speed_max_kib)
         if not (self.background or self.yields_cpu):
             return due_ms
-        is_busy = self.yields_cpu or not self.idle
-        pause_ms = min(took_ms * (BUSY_PAUSE_FACTOR if is_busy else 1), PAUSE_MAX_MS)
-        return max(due_ms, now_ms + pause_ms)
+        factor = _CPU_PAUSE_FACTOR if self.yields_cpu else 1 if self.idle else BUSY_PAUSE_FACTOR
+        return max(due_ms, now_ms + min(took_ms * factor, PAUSE_MAX_MS))
 
     def _idle_window_ms(self) -> int:
         """Return the target duration of an idle window. A range is suspended for three windows."""
