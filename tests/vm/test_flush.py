@@ -25,12 +25,20 @@ for disk in d1 d3; do
     echo write through >/sys/dev/block/$number/queue/write_cache
 done
 """
+# The disk itself changes its mode. The new table then passes that on, as `multipath -r` does.
+SET_CACHE = """
+echo "$1" >/sys/block/$(basename $(realpath /dev/disk/lab/$0))/cache_type
+dmsetup table $0 | dmsetup load $0
+dmsetup resume $0
+"""
 WRITE = "for n in 1 2 3; do dd if=/bin/sh of=/mnt/$0$n conv=fsync; done"
 pytestmark = pytest.mark.kernel("6.12")
 
 
 @pytest.fixture
 def cluster(lab: Lab) -> Iterator[VmCluster]:
+    if lab["node1"].run("test -e /etc/mdcluster.toml", check=False).ok:
+        lab.reset()
     made = VmCluster(lab, "")
     yield made
     print(made.logs(40))
@@ -51,14 +59,17 @@ def lose_flushes(cluster: VmCluster, guest: Guest, array: str, good: str, bad: s
     assert all("(F)" in cluster.mdstat(name, array) for name in cluster.daemons)
 
 
-def follows_a_late_cache(cluster, guest, array, disk):
-    gate = f"/sys/block/$(dmsetup info -c --noheadings -o blkdevname {gate_name(guest, disk)})"
-    member = f"/sys/dev/block/$(stat -L -c %Hr:%Lr /dev/mapper/{disk})"
+def test_a_gate_follows_a_cache_that_is_switched_on_later(lab, cluster):
+    guest = lab["node1"]
+    guest.run(["sh", "-ec", SET_CACHE, "d1", "write through"])
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+    gate = f"/sys/block/$(dmsetup info -c --noheadings -o blkdevname {gate_name(guest, 'd1')})"
     assert guest.run(f"cat {gate}/queue/write_cache").out == "write through\n"
-    guest.run(f"echo write back >{member}/queue/write_cache")
-    guest.run(f"dd if=/bin/sh of=/dev/md/{array} bs=4096 count=1 oflag=direct")
+    guest.run(["sh", "-ec", SET_CACHE, "d1", "write back"])
+    guest.run("dd if=/bin/sh of=/dev/md/data bs=4096 count=1 oflag=direct")
     cluster.until(lambda: "back" in guest.run(f"cat {gate}/queue/write_cache").out, "a reload", 20)
-    assert set(cluster.members(array).values()) == {"in_sync"}
+    assert set(cluster.members().values()) == {"in_sync"}
 
 
 def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
@@ -72,7 +83,6 @@ def test_absent_and_failing_flushes(lab: Lab, cluster: VmCluster) -> None:
     print(detail)
     assert "Member 0 Cache : write through" in detail
     assert "Member 1 Cache : write back" in detail
-    follows_a_late_cache(cluster, follower, "bare", "d1")
     lose_flushes(cluster, follower, "bare", "d1", "d2")
     assert cluster.events(follower.name, "member_failed")[0]["why"].startswith("its I/O has")
 
