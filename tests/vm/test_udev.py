@@ -74,7 +74,9 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     for action in ("add", "change"):
         node.run(f"udevadm trigger --settle --action={action} {gate}")
     assert "ID_FS_TYPE" not in node.run(f"udevadm info {gate}").out
-    assert node.run(f"pvs {gate}", check=False).rc == 5  # pvs refuses the device without hanging.
+    # pvs also scans the array, and md may send that read to the closed gate, where it must wait.
+    without_array = 'devices/global_filter=["r|/dev/md|"]'
+    assert node.run(["pvs", "--config", without_array, gate], check=False).rc == 5  # refused
     assert gates.is_closed(node, "d2") and writer.poll(0) is None
 
     node.disks["d2"].heal()
