@@ -146,7 +146,7 @@ def _write(
     identity: Identity,
     check: Check,
 ) -> Memo:
-    with DeviceWriter(path, check) as gated:
+    with DeviceWriter(path, check, quiet=isinstance(known, Memo) and not known.nonce) as gated:
         wipe = False
         if isinstance(known, Memo):
             memo = replace(known, header=_kept_header(known.header, writing, gated))
@@ -422,7 +422,7 @@ def probe_member(path: str, array: UUID, device: UUID, node: UUID) -> str:
         if standing.header is None or voter is None:
             return ""
         at = standing.header.area.ring_offset_bytes(voter)
-        with DeviceReader(path) as reader, DeviceWriter(path, own_block) as own:
+        with DeviceReader(path) as reader, DeviceWriter(path, own_block, quiet=True) as own:
             block = reader.read(at, BLOCK)
             own.write(at, block)
             if reader.read(at, BLOCK) != block:

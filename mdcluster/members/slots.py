@@ -74,5 +74,5 @@ def zero_slot(
     with DeviceReader(path) as reader, suppress(DeviceError):  # An unreadable slot is rewritten.
         if not any(reader.read(at_bytes, area.slot_bytes)):
             return
-    with DeviceWriter(path, check) as writer:
+    with DeviceWriter(path, check, quiet=True) as writer:
         writer.write(at_bytes, bytes(area.slot_bytes))

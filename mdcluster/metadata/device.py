@@ -18,8 +18,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from types import TracebackType
 from typing import Final, Self, TypeVar
+from uuid import uuid4
 
 from mdcluster.metadata.errors import (
     DeviceError,
@@ -57,6 +59,23 @@ def _open(path: str, flags: int) -> tuple[int, bool]:
         if exc.errno not in _DIRECT_REFUSED:
             raise
     return os.open(path, flags), False
+
+
+def _open_unwatched(path: str, flags: int) -> tuple[int, bool]:
+    """Open like `_open`, but a block device through a temporary node that udev does not watch.
+
+    When a watched node is closed after writing, udev probes the device again and runs all rules.
+    """
+    with suppress(OSError):  # Only root can create the node. `_open` reports any other problem.
+        found = os.stat(path)
+        if stat.S_ISBLK(found.st_mode):
+            node = f"/dev/.mdcluster-{uuid4().hex}"
+            os.mknod(node, stat.S_IFBLK | 0o600, found.st_rdev)
+            try:
+                return _open(node, flags)
+            finally:
+                os.unlink(node)
+    return _open(path, flags)
 
 
 def _aligned(length_bytes: int) -> memoryview:
@@ -98,11 +117,11 @@ def _refused(where: Where, action: str, exc: OSError) -> DeviceError:
 
 
 class _Device:
-    def __init__(self, path: str, flags: int) -> None:
+    def __init__(self, path: str, flags: int, *, quiet: bool = False) -> None:
         """Open `path`, or raise `DeviceError`."""
         self.path = path
         try:
-            self._fd, self.direct = _open(path, flags)
+            self._fd, self.direct = (_open_unwatched if quiet else _open)(path, flags)
         except (OSError, ValueError) as exc:  # A null byte in the path raises `ValueError`.
             cause = exc if isinstance(exc, OSError) else OSError(errno.EINVAL, str(exc))
             raise _refused(Where(path), "open it", cause) from exc
@@ -227,11 +246,12 @@ class DeviceWriter(_Device):
     """A member device, opened for metadata writes.
 
     `check` is called immediately before each system call that writes. It prevents the write by
-    raising an exception, for example when the write gate is closed.
+    raising an exception, for example when the write gate is closed. `quiet` is for writes that do
+    not change how udev identifies the device, and spares udev a new probe.
     """
 
-    def __init__(self, path: str, check: Callable[[], None]) -> None:
-        super().__init__(path, os.O_RDWR | os.O_DSYNC)
+    def __init__(self, path: str, check: Callable[[], None], *, quiet: bool = False) -> None:
+        super().__init__(path, os.O_RDWR | os.O_DSYNC, quiet=quiet)
         self._check = check
 
     def write(self, offset_bytes: int, data: bytes) -> None:

@@ -4,6 +4,7 @@ from pathlib import Path
 
 from tests.vm.cluster import gates
 from tests.vm.cluster.harness import LIMIT_S, VmCluster
+from tests.vm.cluster.recipes import shell
 from tests.vm.lab import Disk, Lab
 
 RULES = Path(__file__).parents[2] / "daemon/udev/63-mdcluster.rules"
@@ -82,6 +83,36 @@ def test_udev_and_lvm_leave_error_gates_alone(lab):
     node.disks["d2"].heal()
     node.run(f"kill -CONT {cluster.daemons['node1'].pid}")
     assert writer.wait(LIMIT_S) == 0
+    assert cluster.stop("node1") == 0
+
+
+def test_only_a_change_of_a_members_identity_wakes_udev(lab):
+    lab.reset()
+    node, cluster = lab["node1"], VmCluster(lab, "")
+    node.run(f"cp {RULES} /etc/udev/rules.d/; udevadm control -R")
+    cluster.start_all()
+    cluster.create("data", "d1", "d2", options="--assume-clean")
+    member = node.disks["d2"].path
+
+    def is_marked():
+        return "MDCLUSTER_MEMBER=1" in node.run(f"udevadm settle; udevadm info {member}").out
+
+    assert is_marked()
+    name = Path(node.run(f"realpath {member}").out.strip()).name
+    node.spawn("monitor", "exec stdbuf -oL udevadm monitor --kernel >/tmp/uevents")
+    cluster.until(lambda: node.run("test -s /tmp/uevents", check=False).ok, "udevadm listens")
+    node.run(f"dd if=/dev/urandom of={member} bs=1M seek=32 count=4 oflag=direct conv=notrunc")
+    node.run("udevadm settle; : >/tmp/uevents")
+    shell(node, "mdcadm --action=repair /dev/md/data")
+    cluster.until_in_sync()
+    assert cluster.detail().mismatched_sectors
+    assert f"/{name} " not in node.read_text("/tmp/uevents")
+
+    shell(node, f"mdcadm /dev/md/data --fail {member} --remove {member}")
+    shell(node, f"mdcadm --zero-superblock {member}")
+    cluster.until(lambda: not is_marked(), "udev sees the blank disk")
+    assert f"/{name} " in node.read_text("/tmp/uevents")
+    assert not node.run("find /dev -maxdepth 1 -name '.mdcluster*'").out
     assert cluster.stop("node1") == 0
 
 

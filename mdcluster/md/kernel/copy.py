@@ -242,7 +242,7 @@ def _read(member: Attached, offset_sectors: int, length_sectors: int) -> bytes:
 
 
 def _write(member: Attached, offset_sectors: int, data: bytes, check: Callable[[], None]) -> None:
-    with _told_of(member), DeviceWriter(member.path, check) as writer:
+    with _told_of(member), DeviceWriter(member.path, check, quiet=True) as writer:
         writer.write_sectors((member.entry.data_offset_sectors + offset_sectors) * _SECTOR, data)
 
 
