@@ -146,7 +146,11 @@ def _write(
     identity: Identity,
     check: Check,
 ) -> Memo:
-    with DeviceWriter(path, check, quiet=isinstance(known, Memo) and not known.nonce) as gated:
+    if isinstance(known, Standing):
+        is_settled_member = known.guarded and not known.has_nonce
+    else:
+        is_settled_member = known is not None and not known.nonce
+    with DeviceWriter(path, check, quiet=is_settled_member) as gated:
         wipe = False
         if isinstance(known, Memo):
             memo = replace(known, header=_kept_header(known.header, writing, gated))

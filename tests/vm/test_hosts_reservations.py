@@ -35,7 +35,7 @@ def test_the_writer_of_eight_idle_luns_leaves_most_of_the_cpu(cluster):
     for first, second in zip(tenant.LUNS[2::2], tenant.LUNS[3::2], strict=True):
         cluster.create(f"on-{first}", first, second, options="--assume-clean")
     cluster.make_writer(cluster.host)
-    shell(cluster.host, "systemctl stop write-files")
+    shell(cluster.host, "systemctl stop write-files; udevadm settle")
     share = cluster.cpu_share("with reservations")
     shell(cluster.host, "systemctl start write-files")
     cluster.verify()
